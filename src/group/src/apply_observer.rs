@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
-use crate::membership::LogFloor;
+use crate::log_floor::LogFloor;
 use crate::watch::blocked_keys::BlockedKeys;
 use crate::watch::keyspace_events::KeyEventFeed;
 use crate::watch::{ChangeBuffer, ChangePosition};

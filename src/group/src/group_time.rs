@@ -1,32 +1,20 @@
-//! Group time: the leader's clock of one group, as every replica estimates it, and the ticks that move it.
+//! Group time: the leader's clock of one group, as every replica estimates it.
 //!
 //! Leader time is this machine's boot clock plus an offset. The leader's appends carry its time, and a
 //! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the drift between
 //! two boot clocks does not add up, and a message or an entry that arrives late cannot undo the time that has passed. A
 //! replica that becomes leader continues from its estimate. If it has none, because no leader has reached it since it
 //! started, it adds the wall-clock time since the last entry.
-//!
-//! While the group holds deadlines, its leader proposes a tick when the earliest one is due, and at least every
-//! [`TICK_INTERVAL`]. An applied entry removes a bounded number of due keys. If some are left, the next tick follows
-//! [`TICK_PAUSE_MIN`] after the one before was applied. So `n` expired keys are gone after at most
-//! `n / EXPIRED_REMOVED_PER_ENTRY` ticks. Faster ticks would only delay writes, each of which removes due keys as well.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::{Mutex, RwLock};
 use quorate_base::mutant;
 use quorate_state::map::TtlMap;
 use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
-use tokio::time::Instant;
 
-use crate::election::leadership::Leadership;
-use crate::limits::{
-    CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY,
-};
-use crate::propose::{Batch, Batcher};
+use crate::limits::{CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX};
 
 const UNSET: i64 = i64::MIN;
 
@@ -146,37 +134,6 @@ impl Recorded {
             (0, _) => wall_ms,
             (time_ms, true) => time_ms,
             (time_ms, false) => time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms)),
-        }
-    }
-}
-
-/// Proposes ticks, which expire keys, while this replica leads and any key has a TTL. Never returns.
-pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
-    let applied = leadership.applied.clone();
-    let mut earliest = Instant::now();
-    let mut roles = leadership.raft.server_metrics();
-    loop {
-        let Some(deadline) = applied.deadline() else {
-            applied.deadline_closer.notified().await;
-            continue;
-        };
-        if leadership.established().await.is_err() {
-            // Keys may have expired while the group had no leader, so a new one must not wait for a timer.
-            if roles.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            // openraft publishes the role before the metrics from which `established` reads it.
-            tokio::time::sleep(TICK_RETRY).await;
-            continue;
-        }
-        let due_in = Duration::from_millis(deadline.saturating_sub(applied.clock.now_ms()));
-        let due_at = (Instant::now() + due_in.min(TICK_INTERVAL)).max(earliest);
-        tokio::select! {
-            () = tokio::time::sleep_until(due_at) => {
-                let pause = if batcher.propose(Batch::tick()).await.is_ok() { TICK_PAUSE_MIN } else { TICK_RETRY };
-                earliest = Instant::now() + pause;
-            }
-            () = applied.deadline_closer.notified() => {}
         }
     }
 }

@@ -19,11 +19,9 @@ use quorate_state::command::{
 use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 
+use crate::leadership::Leadership;
 use crate::limits::LATCH_TICKETS_MAX;
-use crate::{Batch, Group};
-
-/// The random id of a transaction's latches. It is the same in all groups.
-pub type LatchId = u64;
+use crate::propose::{Batch, Batcher, LatchId};
 
 /// The reason why a request may not wait for its keys. Nothing was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +36,7 @@ pub enum Contended {
 
 /// The latches of one group, and the writes that wait for them.
 #[derive(Debug, Default)]
-pub(crate) struct LatchTable {
+struct LatchTable {
     /// Whether any request is queued, so that writes otherwise need not take the mutex.
     has_requests: AtomicBool,
     state: Mutex<Queues>,
@@ -308,7 +306,7 @@ impl LatchTicket {
         self.wait_until(|queues| queues.may_proceed(self.number)).await;
     }
 
-    /// Waits until [`Group::release_latch`] is called for this latch.
+    /// Waits until [`Latches::release`] is called for this latch.
     pub async fn released(&self) {
         self.wait_until(|queues| !queues.requests.contains_key(&self.number)).await;
     }
@@ -330,11 +328,22 @@ impl Drop for LatchTicket {
     }
 }
 
-impl Group {
+/// Makes writes and read-modify-write transactions wait for their keys at the leader.
+pub struct Latches {
+    table: Arc<LatchTable>,
+    leadership: Leadership,
+    batcher: Batcher,
+}
+
+impl Latches {
+    pub(crate) fn new(leadership: Leadership, batcher: Batcher) -> Self {
+        Self { table: Arc::default(), leadership, batcher }
+    }
+
     /// Latches keys, after the latches and writes that arrived earlier. On return, those writes are applied and no
     /// cross-group transaction locks the keys.
-    pub async fn latch(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
-        let ticket = self.latches.enqueue(Some(id), false, keys.to_vec())?;
+    pub async fn acquire(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
+        let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
         self.batcher.async_writes.await_admitted().await;
         let write = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
@@ -347,10 +356,10 @@ impl Group {
     }
 
     /// Releases a latch, or cancels the request for it.
-    pub fn release_latch(&self, id: LatchId) {
-        let number = self.latches.state.lock().by_id.get(&id).copied();
+    pub fn release(&self, id: LatchId) {
+        let number = self.table.state.lock().by_id.get(&id).copied();
         if let Some(number) = number {
-            self.latches.remove(number);
+            self.table.remove(number);
         }
     }
 
@@ -360,18 +369,18 @@ impl Group {
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
         // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before the batch has
         // a ticket, so that two readers cannot wait for each other.
-        self.latches.give_way(batch, Queues::starves_lock_waiter).await?;
+        self.table.give_way(batch, Queues::starves_lock_waiter).await?;
         let tickets = self.queue_for_keys(batch).await?;
         // This comes last, because an invalidation may have arrived in the meantime. It waits for no ticket.
-        if self.latches.has_invalidations() {
-            self.latches.give_way(batch, Queues::starves_invalidation).await?;
+        if self.table.has_invalidations() {
+            self.table.give_way(batch, Queues::starves_invalidation).await?;
         }
         Ok(tickets)
     }
 
     async fn queue_for_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
         let mut tickets = Vec::new();
-        if let Some(ticket) = self.latches.admit(batch)? {
+        if let Some(ticket) = self.table.admit(batch)? {
             ticket.ready().await;
             tickets.push(ticket);
         }
@@ -393,14 +402,14 @@ impl Group {
         // have latched them.
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
-        tickets.extend(self.latches.enqueue_lock_waiter(keys, invalidations));
+        tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));
         self.await_unlocked(&commands).await;
         Ok(tickets)
     }
 
     /// Makes later prepares and latches on these keys wait until the ticket is dropped, unless the queues are full.
     pub(crate) fn hold_back_prepares(&self, keys: Vec<Key>) -> Option<LatchTicket> {
-        self.latches.enqueue_lock_waiter(keys, Vec::new())
+        self.table.enqueue_lock_waiter(keys, Vec::new())
     }
 
     fn is_locked(&self, commands: &[Command]) -> bool {
@@ -408,7 +417,7 @@ impl Group {
         if waiting().any(|command| self.would_delay_expiry(command)) {
             return true;
         }
-        let map = self.map.read();
+        let map = self.leadership.map.read();
         if invalidations_in(commands).next().is_some() {
             let locked = map.txns().locked_keys_in(&SlotSet::all());
             if invalidations_in(commands).any(|one| locked.iter().any(|key| has_prefix(key, one))) {
@@ -424,7 +433,7 @@ impl Group {
         if !matches!(command, Command::Prepare(_)) {
             return false;
         }
-        let (now_ms, map) = (self.now_ms(), self.map.read());
+        let (now_ms, map) = (self.leadership.now_ms(), self.leadership.map.read());
         let is_undecided = |key: &Key, time_ms: u64| map.view().undecided_since(key, time_ms).is_some();
         // At time 0, only a write intent counts. The state machine checks those.
         command.keys().any(|key| is_undecided(key, now_ms) && !is_undecided(key, 0))

@@ -12,7 +12,7 @@ use quorate_state::map::{Lookup, TtlMap};
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde::{Deserialize, Serialize};
 
-use crate::election::leadership::Leadership;
+use crate::leadership::Leadership;
 use crate::limits::LEADERSHIP_POLL;
 use crate::propose::{Batch, Batcher};
 

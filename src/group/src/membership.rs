@@ -1,26 +1,27 @@
-//! Membership changes and leadership transfer, which run on the leader only, and the [`LogFloor`] that makes it
-//! safe to clear a removed replica.
+//! Membership changes and leadership transfer, which run on the leader only.
 //!
 //! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is a
 //! single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftState};
 use quorate_base::{GroupId, NodeId, mutant};
-use quorate_wal::EntryId;
-use raft_store::recovery;
-use raft_store::types::{LogId, TypeConfig};
-use serde::{Deserialize, Serialize};
+use raft_store::types::TypeConfig;
 use tokio::time::Instant;
 
+use crate::election::Election;
+use crate::leadership::Leadership;
 use crate::limits::{
     CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, TRANSFER_ROUND_TRIPS, VOTER_ACKED_WITHIN,
 };
-use crate::{Group, GroupDeps, ReadIndexError};
+use crate::propose::Batcher;
+use crate::read::{ReadIndexError, Reads};
+use crate::status::Status;
 
 /// The reason why a membership change or leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,26 +54,32 @@ pub enum ChangeError {
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-impl Group {
+/// Changes the members and the leader of a group.
+pub struct Members {
+    pub(crate) id: GroupId,
+    pub(crate) node: NodeId,
+    pub(crate) leadership: Leadership,
+    pub(crate) batcher: Batcher,
+    pub(crate) election: Election,
+    pub(crate) status: Arc<Status>,
+    pub(crate) reads: Arc<Reads>,
+}
+
+impl Members {
     /// Sets the initial voters of a new group. Every bootstrap node may call this, since all write the same
     /// first log entry.
     pub async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
         let members: BTreeMap<NodeId, EmptyNode> = voters.iter().map(|&id| (id, EmptyNode {})).collect();
-        match self.raft.initialize(members).await {
+        match self.leadership.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Returns the voters of the newest configuration.
-    pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())
-    }
-
     /// Adds a learner. Returns once its log lags by at most `CAUGHT_UP_LAG` entries.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
-        let known = self.metrics().membership_config.nodes().any(|(&known, _)| known == node);
+        let known = self.status.metrics().membership_config.nodes().any(|(&known, _)| known == node);
         self.change(ChangeMembers::AddNodes([(node, EmptyNode {})].into()), true).await?;
         let caught_up = self.await_learner(node).await;
         if matches!(caught_up, Err(ChangeError::Unresponsive(_))) && !known {
@@ -87,8 +94,8 @@ impl Group {
         let mut responded_at = Instant::now();
         loop {
             self.ensure_leader()?;
-            let metrics = self.metrics();
-            let responds = self.acked_within(&metrics, node, VOTER_ACKED_WITHIN);
+            let metrics = self.status.metrics();
+            let responds = self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN);
             if responds {
                 responded_at = Instant::now();
             }
@@ -109,13 +116,13 @@ impl Group {
     /// Makes a learner a voter, if a majority of the voters, including the new one, is healthy.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
-        let metrics = self.metrics();
+        let metrics = self.status.metrics();
         if !metrics.membership_config.nodes().any(|(&known, _)| known == node) {
             return Err(self.not_a_member(node, "learner"));
         }
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().chain([node]).collect();
-        let promoted = usize::from(self.acked_within(&metrics, node, VOTER_ACKED_WITHIN));
-        let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len() + promoted;
+        let promoted = usize::from(self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN));
+        let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len() + promoted;
         if healthy < majority(&voters) {
             return Err(ChangeError::WouldLoseQuorum(format!(
                 "with node {node}, group {} would have {} voters, {healthy} of them healthy, and needs {} for a quorum",
@@ -132,7 +139,7 @@ impl Group {
         self.may_remove_voter(node).await?;
         let mut removed = BTreeSet::from([node]);
         if mutant!(RemoveWithoutJoint) {
-            removed.extend(self.voters().into_iter().find(|voter| ![node, self.node].contains(voter)));
+            removed.extend(self.status.voters().into_iter().find(|voter| ![node, self.node].contains(voter)));
         }
         self.change(ChangeMembers::RemoveVoters(removed), false).await
     }
@@ -152,7 +159,7 @@ impl Group {
     /// Returns whether `node` was certainly not a member at some moment after the call: a quorum confirms
     /// this leader, and the node is in neither the committed nor the pending configuration.
     pub async fn excludes(&self, node: NodeId) -> Result<bool, ChangeError> {
-        self.read_index(false).await.map_err(|error| match error {
+        self.reads.read_index(false).await.map_err(|error| match error {
             ReadIndexError::NotLeader(hint) => ChangeError::NotLeader(hint),
             other => ChangeError::Unknown(other.to_string()),
         })?;
@@ -160,14 +167,14 @@ impl Group {
             let configs = [state.membership_state.committed(), state.membership_state.effective()];
             configs.into_iter().any(|config| config.nodes().any(|(&named, _)| named == node))
         };
-        let named = self.raft.with_raft_state(named).await;
+        let named = self.leadership.raft.with_raft_state(named).await;
         named.map(|named| !named).map_err(|error| ChangeError::Unknown(error.to_string()))
     }
 
     /// Checks that `node` is a learner of this group.
     pub fn may_remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
-        let metrics = self.metrics();
+        let metrics = self.status.metrics();
         let is_learner =
             metrics.membership_config.membership().non_write_voter_ids().any(|learner| learner == node);
         if is_learner {
@@ -193,12 +200,12 @@ impl Group {
 
     fn leaves_a_quorum_without(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
-        let metrics = self.metrics();
+        let metrics = self.status.metrics();
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
         if !voters.contains(&node) {
             return Err(self.not_a_member(node, "voter"));
         }
-        let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
+        let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let remaining: BTreeSet<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
         let healthy_remaining = healthy.intersection(&remaining).count();
         if healthy.len() < majority(&voters) {
@@ -229,7 +236,7 @@ impl Group {
     /// deadline is extended by the round trips that the transfer needs.
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
-        if !self.voters().contains(&node) {
+        if !self.status.voters().contains(&node) {
             return Err(self.not_a_member(node, "voter"));
         }
         if node == self.node {
@@ -242,9 +249,14 @@ impl Group {
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
         let _paused = paused
             .map_err(|_| ChangeError::TimedOut(format!("group {} timed out committing writes", self.id)))?;
-        self.raft.trigger().transfer_leader(node).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
+        self.leadership
+            .raft
+            .trigger()
+            .transfer_leader(node)
+            .await
+            .map_err(|e| ChangeError::Unknown(e.to_string()))?;
         while Instant::now() < deadline {
-            if self.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {
+            if self.status.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {
                 return Ok(());
             }
             tokio::time::sleep(TRANSFER_POLL).await;
@@ -258,7 +270,7 @@ impl Group {
     /// Waits briefly for an acknowledgement from a voter, since a new leader has none yet.
     async fn await_ack(&self, node: NodeId) -> Result<(), ChangeError> {
         let until = Instant::now() + VOTER_ACKED_WITHIN + self.leadership.transport.round_trip(node);
-        while !self.acked_within(&self.metrics(), node, VOTER_ACKED_WITHIN) {
+        while !self.status.acked_within(&self.status.metrics(), node, VOTER_ACKED_WITHIN) {
             self.ensure_leader()?;
             if Instant::now() >= until {
                 return Err(ChangeError::Unresponsive(format!(
@@ -274,11 +286,11 @@ impl Group {
     /// (Ongaro's dissertation, section 3.10). openraft cannot cancel a transfer, so one that the transferee
     /// ignores leaves the group without a leader until an election timeout.
     async fn await_transferee(&self, node: NodeId, until: Instant) -> Result<(), ChangeError> {
-        let committed = self.metrics().local_committed;
+        let committed = self.status.metrics().local_committed;
         loop {
             self.ensure_leader()?;
-            let matched = self.metrics().replication.as_ref().and_then(|all| *all.get(&node)?);
-            if matched >= committed && self.inbound.election.may_lead(node).await {
+            let matched = self.status.metrics().replication.as_ref().and_then(|all| *all.get(&node)?);
+            if matched >= committed && self.election.may_lead(node).await {
                 return Ok(());
             }
             if Instant::now() >= until {
@@ -295,10 +307,10 @@ impl Group {
     /// whose links are not impaired. Returns `None` if there is none or this node does not lead.
     pub fn best_transferee(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.ensure_leader().ok()?;
-        let metrics = self.metrics();
-        let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
+        let metrics = self.status.metrics();
+        let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let matched = |node: &NodeId| metrics.replication.as_ref().and_then(|all| *all.get(node)?);
-        let (connectivity, voters) = (self.leadership.transport.connectivity(), self.voters());
+        let (connectivity, voters) = (self.leadership.transport.connectivity(), self.status.voters());
         let candidates = healthy.into_iter().filter(|node| *node != self.node && nodes.contains(node));
         candidates.max_by_key(|node| (!connectivity.is_impaired(*node, &voters), matched(node)))
     }
@@ -307,7 +319,8 @@ impl Group {
     /// nothing if this node is not the leader or no other voter is healthy. Returns whether a transfer was
     /// attempted, after which openraft may accept no more writes under this leadership.
     pub async fn transfer_leadership(&self, within: Duration, preferred: &BTreeSet<NodeId>) -> bool {
-        let transferee = self.best_transferee(preferred).or_else(|| self.best_transferee(&self.voters()));
+        let transferee =
+            self.best_transferee(preferred).or_else(|| self.best_transferee(&self.status.voters()));
         let Some(transferee) = transferee else { return false };
         if let Err(error) = self.transfer_to(transferee, Instant::now() + within).await {
             tracing::info!(group = self.id, %error, "leadership transfer failed");
@@ -341,11 +354,16 @@ impl Group {
                 now.nodes().any(|(&named, _)| named == node) || before.voter_ids().any(|voter| voter == node);
             is_member.then(|| *now.log_id())
         };
-        let seen = self.raft.with_raft_state(seen).await;
+        let seen = self.leadership.raft.with_raft_state(seen).await;
         let seen = seen.map_err(|error| ChangeError::Unknown(error.to_string()))?;
         let last_membership_log_id = seen.ok_or(ChangeError::NotLeader(None))?;
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id };
-        self.raft.change_membership_if(members, retain, [unchanged]).await.map(drop).map_err(change_error)
+        self.leadership
+            .raft
+            .change_membership_if(members, retain, [unchanged])
+            .await
+            .map(drop)
+            .map_err(change_error)
     }
 }
 
@@ -367,50 +385,4 @@ fn change_error(error: WriteError) -> ChangeError {
         }
         other => ChangeError::Unknown(other.to_string()),
     }
-}
-
-/// The log floor: where a replica's log ended before it was cleared.
-///
-/// A node that has left a group clears its log and snapshot ([`clear`]) but keeps its vote. If it is added
-/// again, it starts with a short log, which may contain an old configuration in which it is a voter. But a
-/// voter must also reject candidates whose log ends before its own. If several nodes left in sequence and
-/// forgot their logs, they could elect, in the old configuration, a node that was offline all along, and
-/// everything committed meanwhile would be lost.
-///
-/// So the end of the log is stored durably as its floor before anything is cleared. Until its log reaches the
-/// floor again, the replica rejects candidates whose log ends before it and does not campaign, so it votes as
-/// if it still had its old log. It reaches the floor soon: its removal was committed after all its entries,
-/// or by a newer leader, and every later leader has that removal entry.
-///
-/// Floors are ordered as Raft orders logs: by the leader of the last entry, then by its index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogFloor {
-    term: u64,
-    node: NodeId,
-    index: u64,
-}
-
-impl From<LogId> for LogFloor {
-    fn from(id: LogId) -> Self {
-        Self { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
-    }
-}
-
-impl From<EntryId> for LogFloor {
-    fn from(EntryId { term, node, index }: EntryId) -> Self {
-        Self { term, node, index }
-    }
-}
-
-/// Returns where this disk's copy of a group ends, considering both log and snapshot. Returns `None` if only
-/// a vote is stored.
-pub fn stored_log_end(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<LogFloor>> {
-    let logged = deps.log.bounds(group)?.1.map(LogFloor::from);
-    let covered = deps.snapshots.current(group).and_then(|snapshot| snapshot.metadata().last);
-    Ok(logged.max(covered.map(|last| LogFloor { term: last.term, node: last.node, index: last.index })))
-}
-
-/// Frees the disk space of a closed replica, except for its vote.
-pub async fn clear(group: GroupId, deps: &GroupDeps) -> anyhow::Result<()> {
-    Ok(recovery::clear(&deps.log, &deps.snapshots, group).await?)
 }

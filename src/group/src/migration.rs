@@ -34,7 +34,7 @@ pub struct ReleasedSlots {
 impl MigrationSource {
     /// Starts tracking dirty keys in the first slots of `slots`, up to a total size of `bytes`.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {
-        let mut map = replica.map.write();
+        let mut map = replica.map().write();
         let slots = map.migration_source().first_slots(slots, bytes);
         map.dirty_keys().track(Some(slots.clone()));
         drop(map);
@@ -53,25 +53,25 @@ impl MigrationSource {
 
     /// Returns a frozen view of the map, which any thread can read without blocking the replica.
     pub fn frozen_view(&self) -> TtlMap {
-        self.replica.map.read().frozen_view()
+        self.replica.map().read().frozen_view()
     }
 
     /// Returns the current state of the keys that changed since the last call. Returns `None` if the dirty
     /// set was lost, in which case the copy must restart.
     pub fn take_dirty_keys(&self) -> Option<Vec<CopiedKey>> {
-        let changed = self.replica.map.write().dirty_keys().take()?;
+        let changed = self.replica.map().write().dirty_keys().take()?;
         mutant!(ForgetChanged => return Some(Vec::new()));
         Some(self.copy_keys(changed))
     }
 
     /// Returns the current state of these keys. Large values are shared, not copied.
     pub fn copy_keys(&self, keys: impl IntoIterator<Item = Key>) -> Vec<CopiedKey> {
-        self.replica.map.read().migration_source().copy_keys(keys)
+        self.replica.map().read().migration_source().copy_keys(keys)
     }
 
     /// Returns the slots that this transaction releases. The replica must have applied it.
     pub fn released_by(&self, id: TxnId) -> Option<ReleasedSlots> {
-        let map = self.replica.map.read();
+        let map = self.replica.map().read();
         let slots = map.txns().released_slots(id)?;
         let (removed, invalidated) =
             (map.migration_source().tombstone_versions(&slots), map.invalidations().in_slots(&slots));
@@ -81,6 +81,6 @@ impl MigrationSource {
 
 impl Drop for MigrationSource {
     fn drop(&mut self) {
-        self.replica.map.write().dirty_keys().track(None);
+        self.replica.map().write().dirty_keys().track(None);
     }
 }

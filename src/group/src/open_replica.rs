@@ -1,7 +1,7 @@
 //! Opens a replica: starts Raft from the log and the snapshot on disk, or reports what is missing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -13,21 +13,26 @@ use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
-use crate::election::leadership::Leadership;
-use crate::election::power_loss::Recovery;
-use crate::election::stall::{PreVoteFilter, QuorumLoss};
+use crate::compaction::Snapshots;
+use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, LastLeader, OwnCampaigns};
+use crate::latch::Latches;
+use crate::leadership::recovery::Recovery;
+use crate::leadership::{Leadership, QuorumLoss};
+use crate::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
+use crate::membership::Members;
 use crate::propose::Batcher;
-use crate::read::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
-use crate::read::{Confirm, ReadRounds, leader_views};
+use crate::quotas::Quotas;
+use crate::read::Reads;
 use crate::replication::inbound::Inbound;
 use crate::replication::network;
 use crate::snapshot::receive::{Destination, SnapshotReceiver};
 use crate::snapshot::repair;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
-use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, group_time};
+use crate::status::Status;
+use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, ticker};
 
 impl Group {
     /// Recovers a replica from its log and snapshot, or creates an empty one, and starts it.
@@ -112,7 +117,7 @@ impl Group {
         vote_hold_off.enforce(&raft, floor, &progress, &recovery);
         raft.run();
         await_stored_vote(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
-        let snapshots = {
+        let snapshot_receiver = {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
@@ -133,51 +138,63 @@ impl Group {
         };
         let monitor = deps.transport.task_monitor();
         let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
-        let inbound = Inbound::new(leadership.clone(), vote_hold_off, election, pre_votes);
-
-        let raft = leadership.raft.clone();
-        let leader_lease = Arc::new(LeaderLease::new(deps.lease(), demand));
+        let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
         let batcher = Batcher::spawn(leadership.clone(), deps.group_commit.clone());
-        let tick = group_time::tick(leadership.clone(), batcher.clone());
-        let ticker = tokio::spawn(monitor.essential("group clock", tick)).abort_handle();
-        let mut group = Self {
+        let tick = ticker::tick(leadership.clone(), batcher.clone());
+        let mut tasks = vec![tokio::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
+        let status = Arc::new(Status {
             id,
             node: deps.node,
-            map: leadership.map.clone(),
+            leadership: leadership.clone(),
             log: deps.log.clone(),
-            batcher,
-            latches: Arc::default(),
-            read_index: ReadRounds::of(leadership.clone(), Confirm::ReadIndex),
-            lease: ReadRounds::of(leadership.clone(), Confirm::Lease(leader_lease.clone())),
-            leader_views: leader_views(raft.clone()),
-            leader_lease,
-            inbound,
+            inbound: inbound.clone(),
             quorum_loss,
-            snapshots,
-            commit_guard,
-            outgoing,
-            fresh_at: AtomicU64::new(0),
-            missed_read_index: AtomicU64::new(0),
-            refreshing: AtomicBool::new(false),
-            lookups: AtomicU64::new(0),
-            growth_base: AtomicU64::new(0),
-            resolving: AtomicBool::new(false),
-            rejected_snapshots,
-            keys_to_remove: Vec::new(),
-            tasks: vec![ticker, failover],
-            task_monitor: monitor.clone(),
-            leadership,
-            raft,
-        };
+            keys_to_remove: keys_to_remove.clone(),
+        });
+        let latches = Arc::new(Latches::new(leadership.clone(), batcher.clone()));
+        let leader_lease = LeaderLease::new(deps.lease(), demand);
+        let reads = Arc::new(Reads::new(status.clone(), batcher.clone(), latches.clone(), leader_lease));
         if !keys_to_remove.is_empty() {
-            let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());
-            group.tasks.push(tokio::spawn(remove).abort_handle());
-            group.keys_to_remove = keys_to_remove;
+            let remove = remove_keys(leadership.clone(), batcher.clone(), keys_to_remove);
+            tasks.push(tokio::spawn(remove).abort_handle());
         }
-        if group.recovery().is_in_progress() {
-            let recover = group.inbound.election.clone().recover(deps.log.clone());
-            group.tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
+        if leadership.recovery.is_in_progress() {
+            let recover = election.clone().recover(deps.log.clone());
+            tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
         }
+        let group = Self {
+            id,
+            node: deps.node,
+            log: deps.log.clone(),
+            members: Members {
+                id,
+                node: deps.node,
+                leadership: leadership.clone(),
+                batcher: batcher.clone(),
+                election,
+                status: status.clone(),
+                reads: reads.clone(),
+            },
+            quotas: Quotas::new(leadership.clone(), batcher.clone()),
+            snapshots: Snapshots {
+                id,
+                leadership: leadership.clone(),
+                log: deps.log.clone(),
+                outgoing,
+                rejected_snapshots,
+            },
+            leadership,
+            batcher,
+            inbound,
+            snapshot_receiver,
+            status,
+            latches,
+            reads,
+            commit_guard,
+            resolving: AtomicBool::new(false),
+            tasks,
+            task_monitor: monitor.clone(),
+        };
         Ok(Arc::new(group))
     }
 }

@@ -90,9 +90,9 @@ impl Group {
     /// Returns the state of this replica. With `digest`, it includes a checksum that requires reading the
     /// whole map. Between task polls, all state machine fields are from the same moment.
     pub fn probe(&self, digest: bool) -> GroupProbe {
-        let metrics = self.metrics();
+        let metrics = self.status().metrics();
         let (purged, last) = self.log.bounds(self.id).unwrap_or_default();
-        let map = self.map.read();
+        let map = self.map().read();
         let (epoch, slots) = map.owned();
         GroupProbe {
             group: self.id,
@@ -110,7 +110,7 @@ impl Group {
             version: map.version(),
             slots: (epoch, slots.clone()),
             digest: digest.then(|| map.freeze().digest()),
-            failure: self.failure(),
+            failure: self.status().failure(),
         }
     }
 

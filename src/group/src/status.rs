@@ -1,18 +1,25 @@
 //! Status of a replica and its group: leader, replication lag, health and failures.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
-use quorate_base::NodeId;
+use quorate_base::key::Key;
+use quorate_base::limits::BATCH_BYTES_TARGET;
+use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
-use quorate_common::metrics::Histogram;
+use quorate_wal::SharedLog;
+use raft_store::from_stored;
+use raft_store::types::Payload;
 
-use crate::election::leadership::led_by;
+use crate::leadership::divergence::Divergence;
+use crate::leadership::{Leadership, QuorumLoss, led_by};
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use crate::manual_repair::pending_deletes;
-use crate::{Group, GroupMetrics, metrics_of};
+use crate::replication::inbound::Inbound;
+use crate::{GroupMetrics, metrics_of};
 
 /// A group's replication status, as seen by its leader.
 #[derive(Debug, Clone)]
@@ -37,11 +44,22 @@ pub struct ReplicaProgress {
     pub acked_ago: Option<Duration>,
 }
 
-impl Group {
+/// Reports the state of a replica and of its group.
+pub struct Status {
+    pub(crate) id: GroupId,
+    pub(crate) node: NodeId,
+    pub(crate) leadership: Leadership,
+    pub(crate) log: SharedLog,
+    pub(crate) inbound: Arc<Inbound>,
+    pub(crate) quorum_loss: Arc<QuorumLoss>,
+    pub(crate) keys_to_remove: Vec<Key>,
+}
+
+impl Status {
     /// Returns the state of the group's replicas, or `None` if this node does not lead.
     pub fn replication_status(&self) -> Option<ReplicationStatus> {
         let metrics = self.metrics();
-        if !self.leads() {
+        if !self.leadership.leads() {
             return None;
         }
         let others = self.replicas(&metrics).into_iter().filter(|replica| replica.node != self.node);
@@ -57,20 +75,20 @@ impl Group {
         })
     }
 
+    /// Returns the voters of the newest configuration.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())
+    }
+
     /// Returns openraft's metrics of the replica.
     pub fn metrics(&self) -> GroupMetrics {
-        metrics_of(&self.raft)
+        metrics_of(&self.leadership.raft)
     }
 
     /// Returns the known leader if this node has recently reached it in both directions, and it can commit. openraft
     /// itself remembers the last leader indefinitely. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
     pub fn leader(&self) -> Option<NodeId> {
         self.leadership.with_metrics(|metrics| self.live_leader(metrics))
-    }
-
-    /// Returns a histogram of the number of commands per log entry that this replica proposed.
-    pub fn entry_sizes(&self) -> &Histogram {
-        self.batcher.sizes()
     }
 
     /// Returns the current term and its leader, alive or not, if this replica knows one.
@@ -81,9 +99,9 @@ impl Group {
     /// Returns the expiry lag: how far group time is behind the leader's clock, as this replica knows it.
     /// Returns zero if no key's deadline has passed by that clock.
     pub fn expiry_lag(&self) -> Duration {
-        let now_ms = self.now_ms();
+        let now_ms = self.leadership.now_ms();
         let is_due = self.leadership.applied.deadline().is_some_and(|deadline| deadline <= now_ms);
-        let behind = now_ms.saturating_sub(self.map.read().time_ms());
+        let behind = now_ms.saturating_sub(self.leadership.map.read().time_ms());
         Duration::from_millis(if is_due { behind } else { 0 })
     }
 
@@ -96,7 +114,7 @@ impl Group {
     pub async fn await_other_leader(&self, other: Option<NodeId>) {
         // Use the same metrics as `last_leader`: openraft's other metrics still name a leader whose core has
         // failed.
-        let mut raft_state = self.raft.metrics();
+        let mut raft_state = self.leadership.raft.metrics();
         loop {
             let leader = led_by(&raft_state.borrow_watched());
             if leader.is_some() && leader != other {
@@ -139,11 +157,6 @@ impl Group {
             && 2 * voters.iter().filter(|&&node| is_up(node)).count() > voters.len()
     }
 
-    /// Returns whether this replica leads, as far as it knows.
-    pub fn leads(&self) -> bool {
-        self.leadership.current().is_ok()
-    }
-
     /// Returns whether the replica has no log entries and no snapshot.
     pub fn is_empty(&self) -> bool {
         self.leadership.with_metrics(|metrics| metrics.last_log_index.is_none() && metrics.snapshot.is_none())
@@ -151,7 +164,7 @@ impl Group {
 
     /// Returns whether the replica has never taken part in the group: it has no vote and no log.
     pub async fn is_pristine(&self) -> bool {
-        matches!(self.raft.is_initialized().await, Ok(false))
+        matches!(self.leadership.raft.is_initialized().await, Ok(false))
     }
 
     /// Returns whether this node is in the replica's newest configuration, or `None` if there is no
@@ -168,21 +181,6 @@ impl Group {
     /// that must not occur.
     pub fn failure(&self) -> Option<String> {
         self.leadership.with_metrics(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
-    }
-
-    /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic in its
-    /// tasks, but each task closes its channel when it ends.
-    pub fn dead_task(&self) -> Option<&'static str> {
-        let tasks = [
-            ("state machine", self.leadership.progress.has_stopped()),
-            ("Raft core", self.failure().is_some() || self.leadership.has_core_stopped()),
-            ("write batcher", self.batcher.has_stopped()),
-            ("read index", self.read_index.has_stopped() || self.lease.has_stopped()),
-            ("leader confirmation", self.leader_views.has_stopped()),
-            ("log replication", self.inbound.has_stopped()),
-            ("snapshot receiver", self.snapshots.has_stopped()),
-        ];
-        tasks.into_iter().find(|(_, has_stopped)| *has_stopped).map(|(name, _)| name)
     }
 
     /// Returns whether this replica has applied everything that the leader last reported as committed, except
@@ -203,7 +201,7 @@ impl Group {
         applied.leader_id >= leader
             && committed.index.saturating_sub(applied.index) <= lag
             && (self.keys_to_remove.is_empty()
-                || pending_deletes(&self.map.read(), &self.keys_to_remove).is_empty())
+                || pending_deletes(&self.leadership.map.read(), &self.keys_to_remove).is_empty())
     }
 
     /// Returns the voters that acknowledged a heartbeat within `window`, including this leader.
@@ -230,7 +228,7 @@ impl Group {
             term: Some(metrics.current_term),
             voters: metrics.membership_config.voter_ids().collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
-            slots: self.map.read().owned().1.len() as u32,
+            slots: self.leadership.map.read().owned().1.len() as u32,
         }
     }
 
@@ -240,7 +238,7 @@ impl Group {
         let log = self.log.group_stats(self.id);
         let (applied, frozen, time_ms, stats) = {
             // The applied index is published under the map's lock, so it matches the state read here.
-            let map = self.map.read();
+            let map = self.leadership.map.read();
             (self.leadership.progress.index(), digest.then(|| map.freeze()), map.time_ms(), map.stats())
         };
         GroupView {
@@ -258,6 +256,34 @@ impl Group {
             bytes: Some(stats.bytes),
             digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
         }
+    }
+
+    /// Returns the committed entries of this replica that its group has lost, if there are any. Such a replica accepts
+    /// no more entries or snapshots, and must be closed.
+    pub async fn divergence(&self) -> Option<Divergence> {
+        let (first_index, last_index) = self.leadership.divergence.lost()?;
+        let has_synced_entry = !self.are_unsynced(first_index, last_index).await.unwrap_or(false);
+        Some(Divergence {
+            first_index,
+            last_index,
+            version: self.leadership.map.read().version(),
+            has_synced_entry,
+        })
+    }
+
+    /// Returns whether all entries in this range that the log still has were acknowledged before their sync.
+    async fn are_unsynced(&self, mut index: u64, last_index: u64) -> anyhow::Result<bool> {
+        while index <= last_index {
+            let entries = self.log.fetch(self.id, index, last_index + 1, BATCH_BYTES_TARGET as u64).await?;
+            let Some(last) = entries.last() else { break };
+            index = last.id.index + 1;
+            for entry in entries {
+                if !matches!(from_stored(entry)?.payload, Payload::Normal(batch) if batch.defers_sync()) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     fn replicas(&self, metrics: &GroupMetrics) -> Vec<ReplicaView> {

@@ -98,7 +98,7 @@ impl Node {
     /// is known, or the leader is unresponsive.
     pub fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
         let group = self.inner.requests.group_of(key.slot()).ok()?;
-        let own = self.inner.storage.replicas.get(group).and_then(|replica| replica.leader());
+        let own = self.inner.storage.replicas.get(group).and_then(|replica| replica.status().leader());
         let leader = own.or_else(|| self.inner.requests.known_leader(group))?;
         if self.inner.requests.is_unresponsive(leader) {
             return None;
@@ -402,7 +402,7 @@ impl Node {
             return false;
         }
         let mut led = self.inner.storage.data_groups().filter(|group| group.leads()).peekable();
-        led.peek().is_some() && led.all(|group| group.has_quotas() && !group.can_evict())
+        led.peek().is_some() && led.all(|group| group.quotas().are_known() && !group.quotas().can_evict())
     }
 
     /// Returns the number of keyspace hits and misses for this node's clients.
@@ -441,7 +441,7 @@ impl Node {
         self.inner
             .storage
             .data_groups()
-            .map(|group| group.view(false).summary.voters.len())
+            .map(|group| group.status().view(false).summary.voters.len())
             .min()
             .unwrap_or(1)
     }

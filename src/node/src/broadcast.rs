@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::{NodeId, mutant};
-use quorate_group::replication::wire;
+use quorate_group::wire;
 use quorate_net::transport::{Health, PeerState};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};

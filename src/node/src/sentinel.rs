@@ -107,7 +107,7 @@ impl Sentinel {
         Some(SentinelView {
             master,
             epoch: metadata.sentinel_epoch,
-            quorum: self.storage.replicas.get(META_GROUP)?.voters().len() / 2 + 1,
+            quorum: self.storage.replicas.get(META_GROUP)?.status().voters().len() / 2 + 1,
             others: others.filter_map(describe).collect(),
         })
     }
@@ -166,7 +166,7 @@ impl Sentinel {
         let mut ready_at = Instant::now();
         loop {
             let meta = self.storage.replicas.get(META_GROUP);
-            let leader = meta.as_ref().and_then(|meta| meta.last_leader());
+            let leader = meta.as_ref().and_then(|meta| meta.status().last_leader());
             let is_master = self.is_master();
             self.check_links_of_master();
             // Without a majority no node is ready, so that time does not count against the master.
@@ -181,7 +181,7 @@ impl Sentinel {
             }
             let leader_changed = async {
                 match &meta {
-                    Some(meta) => meta.await_other_leader(leader).await,
+                    Some(meta) => meta.status().await_other_leader(leader).await,
                     None => std::future::pending().await,
                 }
             };
@@ -303,7 +303,9 @@ impl Sentinel {
     /// Returns whether a node reaches the meta group's voters far more slowly than one of them does.
     fn is_impaired(&self, node: NodeId) -> bool {
         let meta = self.storage.replicas.get(META_GROUP);
-        meta.is_some_and(|meta| self.storage.transport.connectivity().is_impaired(node, &meta.voters()))
+        meta.is_some_and(|meta| {
+            self.storage.transport.connectivity().is_impaired(node, &meta.status().voters())
+        })
     }
 
     fn check_links_of_master(&self) {
@@ -325,16 +327,17 @@ impl Sentinel {
     /// soon as the other side does, which is earlier than the replica forgets its leader.
     fn has_majority(&self) -> bool {
         let Some(meta) = self.storage.replicas.get(META_GROUP) else { return false };
-        let voters = meta.voters();
+        let voters = meta.status().voters();
         let up = voters.iter().filter(|&&node| !self.is_down(node)).count();
-        2 * up > voters.len() && meta.leader().is_some()
+        2 * up > voters.len() && meta.status().leader().is_some()
     }
 
     /// Returns whether nothing suggests that the master is being replaced. A broken connection is the earliest sign.
     fn is_settled(&self, master: &SentinelNode) -> bool {
         let is_connected = master.id == self.storage.id
             || (self.storage.transport.reaches(master.id) && !self.requests.is_unresponsive(master.id));
-        let is_current = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.caught_up_within(0));
+        let is_current =
+            self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.status().caught_up_within(0));
         !master.is_down && is_connected && is_current
     }
 }

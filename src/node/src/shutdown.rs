@@ -48,8 +48,9 @@ async fn transfer_leaderships(storage: &Storage, admin: &AdminClient, deadline: 
     let groups = storage.replicas.all();
     let leads = groups.iter().any(|group| group.leads());
     let transferees = if leads { admin.nodes_with_free_space().await } else { BTreeSet::new() };
-    let transfers =
-        groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
+    let transfers = groups
+        .iter()
+        .map(|group| group.members().transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
     // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
     let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
     let _ = timeout_at(transfer_deadline, join_all(transfers)).await;

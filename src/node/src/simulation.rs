@@ -98,7 +98,7 @@ impl Node {
     /// transferee's disk. A failure is ignored.
     pub async fn transfer_at_once(&self, group: GroupId, to: NodeId, deadline: Instant) {
         if let Some(replica) = self.inner.storage.replicas.get(group) {
-            let _ = replica.transfer_to(to, deadline).await;
+            let _ = replica.members().transfer_to(to, deadline).await;
         }
     }
 

@@ -19,8 +19,6 @@
 //! Safety does not depend on the failure detector: any election is safe in Raft, and no vote is granted while
 //! a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they expire.
 
-pub(crate) mod divergence;
-pub(crate) mod leadership;
 pub(crate) mod power_loss;
 pub(crate) mod stall;
 
@@ -44,15 +42,14 @@ use raft_store::types::{LeaderId, LogId, TypeConfig, Vote};
 use tokio::time::Instant;
 
 use crate::apply_observer::Progress;
-use crate::election::power_loss::Recovery;
+use crate::leadership::is_majority;
+use crate::leadership::recovery::Recovery;
+use crate::lease::{LeasePromises, VotePermit};
 use crate::limits::{
     FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX, VOTER_ACKED_WITHIN,
 };
-use crate::membership::LogFloor;
-use crate::read::is_majority;
-use crate::read::lease::{LeasePromises, VotePermit};
-use crate::replication::wire;
-use crate::{GroupMetrics, Raft, metrics_of};
+use crate::log_floor::LogFloor;
+use crate::{GroupMetrics, Raft, metrics_of, wire};
 
 /// The pre-vote request that a voter sends to the others before it campaigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,112 +14,26 @@
 //! Votes are always synced, so terms need no recovery. Committed entries can be lost only if a majority is
 //! recovering. Its votes carry a flag, and the leader that they elect first skips versions, so that none is
 //! reused. A replica that was offline may have applied the lost entries. It detects that from the new
-//! leader's log ([`super::divergence`]), and is rebuilt.
+//! leader's log ([`crate::leadership::divergence`]), and is rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_option};
-use quorate_base::{NodeId, mutant};
 use quorate_net::transport::{Lane, Responder};
 use quorate_wal::SharedLog;
 use raft_store::messages;
 use raft_store::types::LogId;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Election;
+use crate::leadership::is_majority;
+use crate::leadership::recovery::Voting;
 use crate::limits::{RECOVERY_POLL_INTERVAL, RECOVERY_POLL_TIMEOUT, RECOVERY_WAIT_MAX};
-use crate::read::is_majority;
-use crate::replication::wire;
-use crate::{Batch, Group, metrics_of};
-
-/// How a replica participates in elections.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Voting {
-    /// The replica votes and campaigns normally, because it has lost nothing that matters.
-    Normal,
-    /// The replica neither votes nor campaigns.
-    Abstains,
-    /// The replica votes only for a candidate whose log reaches `longest`, and campaigns only if its own log
-    /// does.
-    ForLongest { longest: Option<LogId>, is_own: bool, majority_lost_entries: bool },
-}
-
-impl Voting {
-    fn may_campaign(&self) -> bool {
-        matches!(self, Self::Normal | Self::ForLongest { is_own: true, .. })
-    }
-}
-
-/// A replica's power-loss recovery state.
-#[derive(Debug)]
-pub struct Recovery {
-    voting: watch::Sender<Voting>,
-    /// The last term in which a voter reported, with its vote, that a majority may have lost entries.
-    loss_term: AtomicU64,
-    /// How many times this replica has become leader after a majority may have lost entries.
-    losses: AtomicU64,
-}
-
-impl Recovery {
-    pub(crate) fn new(may_have_lost_entries: bool) -> Self {
-        let abstains = may_have_lost_entries && !mutant!(VoteAfterPowerLoss);
-        Self {
-            voting: watch::Sender::new(if abstains { Voting::Abstains } else { Voting::Normal }),
-            loss_term: AtomicU64::new(0),
-            losses: AtomicU64::new(0),
-        }
-    }
-
-    /// Returns whether the replica is recovering from a power loss.
-    pub fn is_in_progress(&self) -> bool {
-        *self.voting.borrow() != Voting::Normal
-    }
-
-    /// Returns whether the replica may vote for a log that ends at `last`.
-    pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
-        match *self.voting.borrow() {
-            Voting::Normal => true,
-            Voting::Abstains => false,
-            Voting::ForLongest { longest, .. } => last >= longest,
-        }
-    }
-
-    pub(crate) fn may_campaign(&self) -> bool {
-        self.voting.borrow().may_campaign()
-    }
-
-    pub(crate) async fn await_may_campaign(&self) {
-        // The wait cannot fail, because `self` owns the channel's sender.
-        let _ = self.voting.subscribe().wait_for(Voting::may_campaign).await;
-    }
-
-    /// Returns whether a leader that this replica elects may lack committed entries.
-    pub(crate) fn majority_lost_entries(&self) -> bool {
-        matches!(*self.voting.borrow(), Voting::ForLongest { majority_lost_entries: true, .. })
-    }
-
-    pub(crate) fn record_loss(&self, term: u64) {
-        self.loss_term.fetch_max(term, Ordering::AcqRel);
-    }
-
-    /// Returns whether this replica's leadership in `term` may lack committed entries.
-    pub(crate) fn leads_after_loss(&self, term: u64) -> bool {
-        self.loss_term.load(Ordering::Acquire) == term || self.majority_lost_entries()
-    }
-
-    pub(crate) fn count_loss(&self) {
-        self.losses.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns how often this replica has become leader after a majority lost power.
-    pub fn losses(&self) -> u64 {
-        self.losses.load(Ordering::Relaxed)
-    }
-}
+use crate::propose::{Batch, Batcher};
+use crate::{metrics_of, wire};
 
 /// A voter's response to a recovering replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,14 +59,9 @@ impl VoterReport {
     }
 }
 
-impl Group {
-    /// Returns this replica's power-loss recovery state.
-    pub fn recovery(&self) -> &Recovery {
-        &self.leadership.recovery
-    }
-
-    pub(crate) fn handle_recovery_poll(&self, responder: Responder) {
-        let (batcher, election, leads) = (self.batcher.clone(), self.inbound.election.clone(), self.leads());
+impl Election {
+    pub(crate) fn handle_recovery_poll(&self, batcher: Batcher, leads: bool, responder: Responder) {
+        let election = self.clone();
         tokio::spawn(async move {
             let tick = timeout(RECOVERY_POLL_TIMEOUT / 2, batcher.propose(Batch::tick()));
             let has_synced = leads && matches!(tick.await, Ok(Ok(_)));
@@ -161,9 +70,7 @@ impl Group {
             responder.send(wire::encode(|out| report.put(out)));
         });
     }
-}
 
-impl Election {
     pub(crate) async fn recover(self, log: SharedLog) {
         let (group, mut majority_since) = (self.group, None);
         tracing::warn!(
@@ -186,13 +93,13 @@ impl Election {
             if let Some(voting) = decide_voting(self.node, voters, &reports, has_waited)
                 .filter(|_| !self.recovery.may_campaign())
             {
-                self.recovery.voting.send_replace(voting);
+                self.recovery.set_voting(voting);
             }
             sleep(RECOVERY_POLL_INTERVAL).await;
         }
         // An error needs no handling here, because a log failure stops the node.
         if log.mark_recovered(group).await.is_ok() {
-            self.recovery.voting.send_replace(Voting::Normal);
+            self.recovery.set_voting(Voting::Normal);
             tracing::info!(group, "this replica has recovered");
         }
     }

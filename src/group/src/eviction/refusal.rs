@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::command::{Command, Growth, decode_commands};
+use quorate_state::command::{Command, Growth};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 
 use super::{Evictor, GroupQuotas};
-use crate::{Batch, Group};
 
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 
@@ -53,7 +52,11 @@ impl GroupQuotas {
 }
 
 impl Evictor {
-    pub(super) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
+    pub(crate) fn has_full_namespace(&self) -> bool {
+        self.has_full_namespace.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
         let quotas = self.quotas.read();
         let stuck = self.stuck.lock().clone();
         let stored_slots = map.stored_slot_count() as u64;
@@ -71,17 +74,5 @@ impl Evictor {
             }
         }
         None
-    }
-}
-
-impl Group {
-    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot evict.
-    pub fn namespace_quota_refusal(&self, batch: &Batch) -> Option<String> {
-        let evictor = &self.leadership.applied.evictor;
-        if !evictor.has_full_namespace.load(Ordering::Relaxed) {
-            return None;
-        }
-        let commands = decode_commands(batch.commands.clone(), batch.count as usize).ok()?;
-        evictor.refusal(&self.map.read(), &commands)
     }
 }

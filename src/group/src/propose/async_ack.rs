@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Batch;
-use crate::election::leadership::Leadership;
+use crate::leadership::Leadership;
 use crate::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
 
 /// The writes of one group that were acknowledged before they were applied.

@@ -37,11 +37,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
 
-use crate::election::leadership::{Leadership, NotLeader};
-use crate::latch::LatchId;
+use crate::leadership::{Leadership, NotLeader};
 use crate::limits::{
     GROUP_COMMIT_BYTES_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
 };
+
+/// The random id of a transaction's latches. It is the same in all groups.
+pub type LatchId = u64;
 
 /// The reason why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
-use super::LeadershipProof;
-use crate::Group;
+use super::{LeadershipProof, Reads};
 use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_WAIT_MAX};
 
 /// A follower's request for the read index of one group.
@@ -45,7 +44,7 @@ impl ReadIndex {
     }
 }
 
-impl Group {
+impl Reads {
     /// Creates a request to `leader` that serves the reads that began before this call.
     pub async fn read_index_request(&self, leader: NodeId, is_lease: bool) -> ReadIndexRequest {
         let proof = if is_lease {
@@ -60,7 +59,7 @@ impl Group {
     /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in time.
     pub async fn serve_read_index(&self, request: &ReadIndexRequest) -> Option<ReadIndex> {
         // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
-        if self.leader() != Some(self.node) {
+        if self.status.leader() != Some(self.node) {
             return None;
         }
         let applied = &self.leadership.applied;
@@ -70,7 +69,7 @@ impl Group {
         timeout(within, self.confirm(request.proof)).await.ok()?.ok()?;
         let last = self.leadership.progress.last()?;
         let LeaderId { term, node_id } = last.leader_id;
-        Some(ReadIndex { term, node_id, index: last.index, time_ms: self.now_ms() })
+        Some(ReadIndex { term, node_id, index: last.index, time_ms: self.leadership.now_ms() })
     }
 
     /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have sent.
@@ -90,7 +89,7 @@ impl Group {
             leader_commit: Some(committed),
         };
         // The first poll queues the message. The response would wait for the disk, and is not needed.
-        let _ = unconstrained(self.raft.append_entries(heartbeat)).now_or_never();
+        let _ = unconstrained(self.leadership.raft.append_entries(heartbeat)).now_or_never();
     }
 
     /// Waits briefly until this replica has applied a read index, and returns whether it has.

@@ -14,14 +14,13 @@
 //! acknowledged before the read.
 
 pub(crate) mod follower;
-pub(crate) mod lease;
 pub(crate) mod replica_query;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lease::{LeaderLease, SuspendDetector, read_age};
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{RaftState, ServerState};
@@ -34,9 +33,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::election::leadership::{Leadership, NotLeader};
+use crate::Raft;
+use crate::latch::Latches;
+use crate::leadership::{Leadership, NotLeader, is_majority};
+use crate::lease::{LeaderLease, SuspendDetector, read_age};
 use crate::limits::READS_QUEUED_MAX;
-use crate::{Group, Raft};
+use crate::propose::{Batch, Batcher, ProposeError};
+use crate::status::Status;
 
 /// The reason why no read index could be obtained. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +69,118 @@ pub enum LeadershipProof {
 
 pub(crate) type ReadIndexResult = Result<u64, ReadIndexError>;
 
-impl Group {
+/// Serves the reads of one replica: linearizable, by lease, as a follower, or stale.
+pub struct Reads {
+    node: NodeId,
+    leadership: Leadership,
+    batcher: Batcher,
+    status: Arc<Status>,
+    latches: Arc<Latches>,
+    read_index: ReadRounds,
+    lease: ReadRounds,
+    leader_lease: Arc<LeaderLease>,
+    pub(crate) leader_views: Rounds<Option<LeaderView>>,
+    /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
+    /// clock. That clock also counts the time for which the machine is suspended. The value is one more
+    /// than that time, or 0 before the first round.
+    pub(crate) fresh_at: AtomicU64,
+    /// The highest read index that this replica did not apply in time for a follower read.
+    missed_read_index: AtomicU64,
+    /// Whether a round that renews `fresh_at` for stale reads is in flight.
+    refreshing: AtomicBool,
+    /// The number of keys and scan pages read from this replica.
+    lookups: AtomicU64,
+}
+
+impl Reads {
+    pub(crate) fn new(
+        status: Arc<Status>,
+        batcher: Batcher,
+        latches: Arc<Latches>,
+        leader_lease: LeaderLease,
+    ) -> Self {
+        let leadership = status.leadership.clone();
+        let leader_lease = Arc::new(leader_lease);
+        Self {
+            node: status.node,
+            read_index: ReadRounds::of(leadership.clone(), Confirm::ReadIndex),
+            lease: ReadRounds::of(leadership.clone(), Confirm::Lease(leader_lease.clone())),
+            leader_views: leader_views(leadership.raft.clone()),
+            leadership,
+            batcher,
+            status,
+            latches,
+            leader_lease,
+            fresh_at: AtomicU64::new(0),
+            missed_read_index: AtomicU64::new(0),
+            refreshing: AtomicBool::new(false),
+            lookups: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn rounds_have_stopped(&self) -> bool {
+        self.read_index.has_stopped() || self.lease.has_stopped()
+    }
+
+    pub(crate) fn lookups(&self) -> u64 {
+        self.lookups.load(Ordering::Relaxed)
+    }
+
+    /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,
+    /// a valid leader lease replaces the quorum round.
+    pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
+        self.batcher.async_writes.await_settled().await;
+        if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
+    }
+
+    /// Waits until this replica has applied `index`, obtained by a read-index round that started at
+    /// `started_ms` (boot clock), then records that the replica was up to date at that time.
+    pub async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
+        self.applied(index).await?;
+        // An older leader's entry at that index may have been lost by the group in a power failure.
+        let leader = self.leadership.with_metrics(|metrics| metrics.vote.leader_id);
+        if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
+            self.fresh_at.fetch_max(started_ms + 1, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+
+    async fn applied(&self, index: u64) -> Result<(), ReadIndexError> {
+        if !mutant!(ReadBeforeApplied) && !self.leadership.progress.reached(index).await {
+            return Err(ReadIndexError::NoQuorum("the group is stopping".into()));
+        }
+        Ok(())
+    }
+
+    /// Advances group time to the leader's clock. On success, all earlier entries are durable on a majority.
+    pub async fn tick(&self) -> Result<(), ReadIndexError> {
+        let ticked = self.batcher.propose(Batch::tick()).await;
+        ticked.map(drop).map_err(|error| match error {
+            ProposeError::NotLeader(hint) => ReadIndexError::NotLeader(hint),
+            ProposeError::QueueFull => ReadIndexError::QueueFull,
+            other => ReadIndexError::NoQuorum(other.to_string()),
+        })
+    }
+
+    /// Returns an upper bound on how far this replica lags behind. It counts from the start of the last
+    /// confirmed round, by the boot clock alone. Returns `None` before the first such round.
+    pub fn staleness(&self) -> Option<Duration> {
+        let fresh_at = self.fresh_at.load(Ordering::Acquire).checked_sub(1)?;
+        // Both times are rounded down to whole milliseconds, so the difference may be one too small.
+        Some(Duration::from_millis(boot_ms().saturating_sub(fresh_at) + 1))
+    }
+
+    /// Returns whether the caller is the one that must renew [`Self::staleness`]. If so, it calls
+    /// [`Self::end_refresh`] afterwards.
+    pub fn begin_refresh(&self) -> bool {
+        !self.refreshing.swap(true, Ordering::AcqRel)
+    }
+
+    /// Lets the next renewal begin.
+    pub fn end_refresh(&self) {
+        self.refreshing.store(false, Ordering::Release);
+    }
+
     /// Waits until this leader's map contains every write acknowledged before the call, and until its clock
     /// is the group's.
     pub async fn confirm(&self, proof: LeadershipProof) -> Result<(), ReadIndexError> {
@@ -275,10 +389,6 @@ impl LeaderView {
         let committed = state.local_committed().map(|id| id.index);
         Self { leader: state.vote_ref().leader_id, leads, voters: Arc::new(voters), committed }
     }
-}
-
-pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
-    voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }
 
 #[cfg(test)]

@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::HEAVY_STRING_BYTES;
-use quorate_base::limits::READ_WORK_BYTES_MAX;
+use quorate_base::limits::{HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
     FoundInPlace, KeyPage, KeyRef, Lookup, Position, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,
 };
 
-use super::{LeadershipProof, ReadIndexError};
-use crate::Group;
+use super::{LeadershipProof, ReadIndexError, Reads};
 use crate::eviction::ReadRecorder;
 use crate::limits::READ_RESPONSE_BYTES_MAX;
 use crate::watch::{ChangesAfter, ChangesPage};
@@ -97,7 +95,7 @@ impl QueryResult {
     }
 }
 
-impl Group {
+impl Reads {
     /// Executes a linearizable read on the leader. If a key's deadline has passed by the leader's clock but
     /// not yet in group time, the query is repeated after a tick, so that no later read can find the key
     /// alive. The clock is read only once, since among thousands of keys there may always be one that has
@@ -110,7 +108,7 @@ impl Group {
         self.confirm(proof).await?;
         // All reads that share a read index round resume here at the same time.
         wait_for_evictions().await;
-        let now_ms = self.now_ms();
+        let now_ms = self.leadership.now_ms();
         let mut ticket = None;
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
@@ -120,7 +118,7 @@ impl Group {
                 ReadAttempt::Undecided => self.applied(next).await?,
                 ReadAttempt::Overtaken(keys) => {
                     // Transactions that follow each other could starve the read.
-                    ticket = ticket.or_else(|| self.hold_back_prepares(keys));
+                    ticket = ticket.or_else(|| self.latches.hold_back_prepares(keys));
                     self.applied(next).await?;
                 }
             }
@@ -131,7 +129,7 @@ impl Group {
     /// take effect after a read of one key. A read of several keys must await them, because another of its keys may
     /// already have a write that followed their commit.
     fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
-        let map = self.map().read();
+        let map = self.leadership.map.read();
         let undecided_ms = undecided_since(&map, query, now_ms);
         if undecided_ms.is_some_and(|since_ms| since_ms <= now_ms) {
             return ReadAttempt::Undecided;
@@ -149,7 +147,7 @@ impl Group {
     /// time `now_ms`. Returns `None` if the read must be forwarded: a key is locked or due, the map was dropped to
     /// install a snapshot, or this replica no longer has the requested changes.
     pub fn read_as_follower(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
-        let map = self.map().read();
+        let map = self.leadership.map.read();
         if self.leadership.progress.index().is_none() || undecided_since(&map, query, now_ms).is_some() {
             return None;
         }
@@ -179,7 +177,7 @@ impl Group {
 
     /// Executes a query against this replica's map, which may be stale.
     pub fn read_stale(&self, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
-        let map = self.map().read();
+        let map = self.leadership.map.read();
         let result = self.execute_query(&map, query);
         self.record_reads(&map, query, &result.output);
         result
@@ -234,7 +232,7 @@ impl Group {
     fn read_recorder(&self) -> ReadRecorder {
         let evictor = &self.leadership.applied.evictor;
         let reads = evictor.reads();
-        if reads.is_enabled() && !self.leads() { evictor.follower_reads() } else { reads }
+        if reads.is_enabled() && !self.leadership.leads() { evictor.follower_reads() } else { reads }
     }
 
     fn count_lookups(&self, count: usize) {
@@ -244,8 +242,8 @@ impl Group {
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
     /// if there is none. A hash field that is due in group time, but not removed yet, counts like one.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
-        let now_ms = self.now_ms();
-        let map = self.map().read();
+        let now_ms = self.leadership.now_ms();
+        let map = self.leadership.map.read();
         let since_ms =
             undecided_since(&map, query, now_ms).into_iter().chain(due_since(&map, query, 0)).min();
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
@@ -273,7 +271,7 @@ impl Group {
         now_ms: u64,
         mut visit: impl FnMut(Option<&[u8]>) -> bool,
     ) {
-        let map = self.map.read();
+        let map = self.leadership.map.read();
         let (reads, mut count) = (self.read_recorder(), 0);
         let stats = &self.leadership.applied.key_stats;
         let now_s = stats.now_s();

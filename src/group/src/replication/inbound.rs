@@ -19,14 +19,14 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::append_pipeline::Pipeline;
-use super::wire::{self, AppendHeader};
-use crate::election::leadership::Leadership;
-use crate::election::stall::PreVoteFilter;
+use crate::election::stall::{LastAppend, PreVoteFilter};
 use crate::election::{Election, Poll};
 use crate::group_time::ClockReading;
+use crate::leadership::Leadership;
+use crate::lease::VoteHoldOff;
 use crate::limits::APPENDS_QUEUED_MAX;
-use crate::read::lease::VoteHoldOff;
-use crate::{Raft, election, metrics_of};
+use crate::wire::AppendHeader;
+use crate::{Raft, election, metrics_of, wire};
 
 /// An append that waits to enter Raft.
 #[derive(Debug)]
@@ -46,16 +46,6 @@ pub(crate) struct Inbound {
     appends: mpsc::Sender<QueuedAppend>,
     last_append: Arc<Mutex<Option<LastAppend>>>,
     pre_votes: PreVoteFilter,
-}
-
-/// The last append of the newest known leadership, including heartbeats.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LastAppend {
-    pub(crate) leader: LeaderId,
-    pub(crate) at: Instant,
-    /// The last entry that the append's sender reported as committed.
-    committed: Option<LogId>,
-    lacks_quorum: bool,
 }
 
 impl Inbound {

@@ -17,4 +17,3 @@ pub(crate) mod backoff;
 pub(crate) mod commit_piggyback;
 pub(crate) mod inbound;
 pub(crate) mod network;
-pub mod wire;

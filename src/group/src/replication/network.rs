@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt as _, Stream, StreamExt as _, future};
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
@@ -32,18 +32,20 @@ use tokio::time::Instant;
 
 use super::backoff::until_back;
 use super::commit_piggyback;
-use super::wire::{self, AppendHeader};
 use crate::apply_observer::AppliedState;
 use crate::election::OwnCampaigns;
-use crate::election::power_loss::Recovery;
-use crate::election::stall::{PreVoteFilter, QuorumLoss};
+use crate::election::stall::PreVoteFilter;
+use crate::leadership::QuorumLoss;
+use crate::leadership::recovery::Recovery;
+use crate::lease::LeaseDemand;
 use crate::limits::{
     APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF,
     SNAPSHOT_RETRY_PAUSE,
 };
-use crate::read::lease::LeaseDemand;
 use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
+use crate::wire;
+use crate::wire::AppendHeader;
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type AppendStream<'s> = BoxStream<'s, Rpc<AppendResult<TypeConfig>>>;

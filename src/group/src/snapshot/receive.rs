@@ -23,9 +23,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::repair::Repair;
 use crate::limits::{SNAPSHOT_MESSAGES_QUEUED_MAX, SNAPSHOT_RESUME_WITHIN};
-use crate::replication::wire;
-use crate::replication::wire::Offer;
-use crate::{Raft, metrics_of};
+use crate::wire::Offer;
+use crate::{Raft, metrics_of, wire};
 
 enum Message {
     Begin(Offer),

@@ -38,12 +38,9 @@ use raft_store::recovery::Gap;
 use raft_store::repair::KeyAddress;
 use raft_store::types::{LogId, SnapshotMeta, Vote};
 use raft_store::{messages, recovery};
-use tokio::time::Instant;
 
-use super::send::SnapshotSender;
-use crate::limits::SNAPSHOT_INSTALL_TIMEOUT;
-use crate::replication::wire::Offer;
-use crate::{Group, GroupDeps, ManualRepairs};
+use crate::wire::Offer;
+use crate::{GroupDeps, ManualRepairs};
 
 /// The error for a group whose log and vote are intact, but which cannot be opened without a peer's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -217,38 +214,6 @@ async fn raise_vote(log: &SharedLog, group: GroupId, last: LogId) -> anyhow::Res
     messages::put_vote(&mut bytes, &vote);
     log.save_vote(group, bytes.into()).await.context("saving the vote")?;
     Ok(vote)
-}
-
-impl Group {
-    /// Sends a snapshot of this replica that covers `at_least` to a node whose replica needs one. Takes a new
-    /// one if the current one does not cover it. Returns the last index in the snapshot.
-    pub async fn send_snapshot(
-        &self,
-        deps: &GroupDeps,
-        target: NodeId,
-        at_least: u64,
-    ) -> anyhow::Result<u64> {
-        let current = || {
-            let stored = deps.snapshots.current(self.id)?;
-            let covers = stored.metadata().last?.index;
-            (covers >= at_least).then_some((stored, covers))
-        };
-        if current().is_none() {
-            self.snapshot(Instant::now() + SNAPSHOT_INSTALL_TIMEOUT).await?;
-        }
-        let (stored, covers) =
-            current().with_context(|| format!("this replica has not applied index {at_least} yet"))?;
-        let sender = SnapshotSender {
-            group: self.id,
-            node: self.node,
-            target,
-            transport: deps.transport.clone(),
-            outgoing: self.outgoing.clone(),
-            throttle: deps.snapshot_throttle.clone(),
-        };
-        sender.send(&self.metrics().vote, &stored, &mut 0).await?;
-        Ok(covers)
-    }
 }
 
 #[cfg(test)]

@@ -25,8 +25,8 @@ use crate::limits::{
     SNAPSHOT_BYTES_IN_FLIGHT_MAX, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX,
     SNAPSHOT_INSTALL_TIMEOUT,
 };
-use crate::replication::wire;
-use crate::replication::wire::Offer;
+use crate::wire;
+use crate::wire::Offer;
 
 /// Rate-limits a node's outgoing snapshots, so that they leave CPU, disk and network capacity for writes: a
 /// token bucket without burst, shared by all streams. It also limits their memory, since a node may send

@@ -32,16 +32,16 @@ impl Busy {
         let paused = Paused::at(&leader);
         let mut in_flight = Vec::new();
         for number in 1..=PROPOSALS_IN_FLIGHT_MAX as u64 {
-            let (group, before) = (leader.clone(), leader.metrics().last_log_index.unwrap());
+            let (group, before) = (leader.clone(), leader.status().metrics().last_log_index.unwrap());
             let name = format!("in-flight-{number}");
             in_flight.push(tokio::spawn(async move { propose(&group, set(&name, 1)).await.is_ok() }));
-            until("it is in the log", || leader.metrics().last_log_index > Some(before)).await;
+            until("it is in the log", || leader.status().metrics().last_log_index > Some(before)).await;
         }
         Self { rig, leader, paused, in_flight }
     }
 
     fn last_index(&self) -> u64 {
-        self.leader.metrics().last_log_index.unwrap()
+        self.leader.status().metrics().last_log_index.unwrap()
     }
 
     async fn resume(self) -> (TestGroup, Arc<Group>) {
@@ -70,7 +70,11 @@ async fn queued_proposals_share_one_entry_in_order() {
     assert_eq!(busy.last_index(), before, "an entry too many is in flight");
     let (rig, leader) = busy.resume().await;
     let replies = soon(waiting).await.unwrap();
-    assert!(leader.metrics().last_log_index <= Some(before + 1), "{:?}", leader.metrics().last_log_index);
+    assert!(
+        leader.status().metrics().last_log_index <= Some(before + 1),
+        "{:?}",
+        leader.status().metrics().last_log_index
+    );
     let lookups = rig.read(&VOTERS, "order").await;
     assert_eq!(value(&lookups).as_deref(), Some(expected.as_str()));
     // Each waiter got the reply to its own command: the length of the value by then.
@@ -119,7 +123,7 @@ async fn malformed_batch_does_not_affect_others() {
     let (rig, leader) = busy.resume().await;
     let outcomes = soon(waiting).await.unwrap();
     assert!(matches!(&outcomes[..], [Ok(_), Err(ProposeError::Malformed(_)), Ok(_)]), "{outcomes:?}");
-    assert!(leader.metrics().last_log_index <= Some(before + 1));
+    assert!(leader.status().metrics().last_log_index <= Some(before + 1));
     for name in ["first", "last"] {
         assert_eq!(value(&rig.read(&VOTERS, name).await).as_deref(), Some("1"));
     }

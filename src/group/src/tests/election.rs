@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::replication::wire::{self, AppendHeader};
+use crate::wire;
+use crate::wire::AppendHeader;
 
 /// Far longer than a fast failover, and than any of these tests may take.
 const LONG_LEASE: u64 = 10_000;
@@ -30,7 +31,7 @@ async fn failover_does_not_wait_for_an_unrequested_lease() {
     rig.leader_of(&others).await;
     assert!(cut.elapsed() < rig.lease() / 2, "it took {:?}", cut.elapsed());
     rig.write(&others, set("key", "new")).await;
-    let by_lease = tokio::time::timeout(WHILE, rig.at(old).read(&one_key("key"), proof(true))).await;
+    let by_lease = tokio::time::timeout(WHILE, rig.at(old).reads().read(&one_key("key"), proof(true))).await;
     assert!(!matches!(by_lease, Ok(Ok(_))), "a deposed leader served a read: {by_lease:?}");
 }
 
@@ -52,13 +53,13 @@ async fn single_voter_cannot_depose_the_leader() {
     let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
-    let term = rig.at(leader).metrics().current_term;
+    let term = rig.at(leader).status().metrics().current_term;
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.cut(leader, one);
     let gone = || rig.transport(one).health(leader).is_some_and(|health| health.is_gone());
     until("one of them sees it gone", gone).await;
     pass(WHILE).await;
-    let terms = [leader, one, other].map(|node| rig.at(node).metrics().current_term);
+    let terms = [leader, one, other].map(|node| rig.at(node).status().metrics().current_term);
     assert_eq!(terms, [term; 3]);
 }
 
@@ -77,7 +78,7 @@ async fn voter_does_not_campaign_after_its_vote_changed() {
     let term = lost_leader.vote.leader_id.term + 1;
     rig.grant(voter, candidate, term).await;
     election.campaign_if_unchanged(lost_leader.vote).await.unwrap();
-    let vote = group.raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
+    let vote = group.leadership.raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
     assert_eq!(vote, Vote::new(term, candidate));
 }
 
@@ -90,7 +91,7 @@ async fn voters_retry_after_a_failed_campaign() {
     let voters = rig.others(&[old]);
     let follows = |voter: &NodeId| rig.at(*voter).inbound.election.seen().lost_leader().is_some();
     assert!(voters.iter().all(follows), "they follow their leader");
-    let term = rig.at(old).metrics().current_term + 1;
+    let term = rig.at(old).status().metrics().current_term + 1;
     for voter in &voters {
         rig.grant(*voter, voters[0], term).await;
     }
@@ -113,11 +114,11 @@ async fn own_campaign_does_not_override_leases() {
     let election = &group.inbound.election;
     until("it sees the leader gone", || election.lost_leader().is_some()).await;
     read(&rig.at(leader), "key", true).await.unwrap();
-    let before = rig.at(other).metrics().vote;
+    let before = rig.at(other).status().metrics().vote;
     election.campaign(election.lost_leader().unwrap()).await;
-    assert_eq!(rig.at(one).metrics().vote, Vote::new(before.leader_id.term + 1, one));
+    assert_eq!(rig.at(one).status().metrics().vote, Vote::new(before.leader_id.term + 1, one));
     pass(WHILE).await;
-    assert_eq!(rig.at(other).metrics().vote, before, "a lease was promised");
+    assert_eq!(rig.at(other).status().metrics().vote, before, "a lease was promised");
 }
 
 /// Found by `cluster-tests nemesis`: packet loss delayed the old leader's last heartbeats until after the election.
@@ -126,8 +127,8 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     let rig = TestGroup::three().await;
     let old = rig.leader().await;
     let [leader, other] = rig.others(&[old])[..] else { panic!("three nodes") };
-    let vote: Vote = rig.at(old).metrics().vote;
-    rig.at(old).transfer_to(leader, Instant::now() + LONG).await.unwrap();
+    let vote: Vote = rig.at(old).status().metrics().vote;
+    rig.at(old).members().transfer_to(leader, Instant::now() + LONG).await.unwrap();
     until("the third voter follows", || rig.at(other).inbound.silence_of(leader).is_some()).await;
     let late: AppendEntriesRequest<TypeConfig> =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };

@@ -56,7 +56,7 @@ async fn expired_key_never_reappears_across_leader_changes() {
         let leader = rig.leader().await;
         let transferee = VOTERS[(leader as usize) % VOTERS.len()];
         // The transfer may fail if the leader was deposed in the meantime.
-        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
+        let _ = rig.at(leader).members().transfer_to(transferee, Instant::now() + rig.lease()).await;
         pass(Duration::from_millis(60)).await;
     }
     for watcher in watchers {
@@ -101,8 +101,8 @@ async fn no_kind_of_read_reports_an_overdue_key() {
     rig.converged(&VOTERS).await;
     let compare = GroupQuery::Compare(vec![(key("key"), Condition::Present)]);
     for query in [one_key("key"), compare, GroupQuery::Count(Vec::new())] {
-        assert!(rig.at(1).read_as_follower(&query, deadline - 1).is_some(), "{query:?}");
-        assert_eq!(rig.at(1).read_as_follower(&query, deadline), None, "{query:?}");
+        assert!(rig.at(1).reads().read_as_follower(&query, deadline - 1).is_some(), "{query:?}");
+        assert_eq!(rig.at(1).reads().read_as_follower(&query, deadline), None, "{query:?}");
     }
 }
 
@@ -117,7 +117,7 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     let replica = rig.at(behind);
     let seen = || {
         let (key, mut shown) = (key("key"), Vec::new());
-        replica.read_in_place([KeyRef::from(&key)], replica.now_ms(), |value| {
+        replica.reads().read_in_place([KeyRef::from(&key)], replica.now_ms(), |value| {
             shown.push(value.is_some());
             true
         });
@@ -127,13 +127,13 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     past(&replica, deadline).await;
     assert!(seen().is_empty(), "only a tick can expire the key");
     pass(GRAIN).await;
-    let (lookups, time_ms) = (replica.read_stale(&one_key("key")), replica.map().read().time_ms());
+    let (lookups, time_ms) = (replica.reads().read_stale(&one_key("key")), replica.map().read().time_ms());
     assert_eq!(lookups.time_ms, time_ms);
     assert_consistent_with_time(&lookups, deadline);
     assert!(time_ms < deadline, "the test ran too slowly to be conclusive");
     rig.heal();
     until("the tick reaches it", || {
-        replica.read_stale(&one_key("key")).output == QueryOutput::Keys(vec![Lookup::Miss])
+        replica.reads().read_stale(&one_key("key")).output == QueryOutput::Keys(vec![Lookup::Miss])
     })
     .await;
 }
@@ -152,7 +152,7 @@ async fn a_leader_change_expires_no_key_early() {
         if crash {
             rig.isolate(old);
         } else {
-            rig.at(old).transfer_to(others[0], Instant::now() + LONG).await.unwrap();
+            rig.at(old).members().transfer_to(others[0], Instant::now() + LONG).await.unwrap();
         }
         let mut expired = false;
         while !expired {

@@ -11,8 +11,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::harness::GROUP;
-use crate::replication::wire;
-use crate::{Group, SnapshotReceiver};
+use crate::{Group, SnapshotReceiver, wire};
 
 /// One message that reached a node, as its handler saw it.
 #[derive(Debug, Clone, Copy)]

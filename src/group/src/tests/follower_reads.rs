@@ -9,8 +9,7 @@ use quorate_state::map::Lookup;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::replication::wire;
-use crate::{Group, ReadIndex};
+use crate::{Group, ReadIndex, wire};
 
 /// Returns a group in which every replica has "key", its leader, and a follower.
 async fn start() -> (TestGroup, NodeId, NodeId) {
@@ -26,8 +25,8 @@ async fn start() -> (TestGroup, NodeId, NodeId) {
 async fn read_index(rig: &TestGroup, leader: NodeId, follower: NodeId) -> ReadIndex {
     soon(async {
         loop {
-            let request = rig.at(follower).read_index_request(leader, false).await;
-            if let Some(read_index) = rig.at(leader).serve_read_index(&request).await {
+            let request = rig.at(follower).reads().read_index_request(leader, false).await;
+            if let Some(read_index) = rig.at(leader).reads().serve_read_index(&request).await {
                 return read_index;
             }
             pass(POLL).await;
@@ -37,19 +36,19 @@ async fn read_index(rig: &TestGroup, leader: NodeId, follower: NodeId) -> ReadIn
 }
 
 fn has_new_value(replica: &Group) -> bool {
-    value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new")
+    value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn follower_applies_a_read_index_without_another_append() {
     let (rig, leader, follower) = start().await;
-    let (replica, before) = (rig.at(follower), rig.at(leader).metrics().last_log_index);
-    let has_entry = move |replica: &Group| replica.metrics().last_log_index > before;
+    let (replica, before) = (rig.at(follower), rig.at(leader).status().metrics().last_log_index);
+    let has_entry = move |replica: &Group| replica.status().metrics().last_log_index > before;
     let watched = Arc::clone(&replica);
     rig.filter(follower).drop_if(move |seen| seen.service == wire::APPEND && has_entry(&watched));
     rig.write(&[leader], set("key", "new")).await;
     until("the follower has the entry", || has_entry(&replica)).await;
-    replica.learn_commit(&read_index(&rig, leader, follower).await);
+    replica.reads().learn_commit(&read_index(&rig, leader, follower).await);
     until("the follower has applied the entry", || has_new_value(&replica)).await;
 }
 
@@ -57,15 +56,15 @@ async fn follower_applies_a_read_index_without_another_append() {
 async fn follower_that_misses_a_read_index_lags_until_it_has_applied_it() {
     let (rig, leader, follower) = start().await;
     let replica = rig.at(follower);
-    assert!(!replica.is_lagging());
+    assert!(!replica.reads().is_lagging());
     rig.filter(follower).drop_if(|seen| seen.service == wire::APPEND);
     rig.write(&[leader], set("key", "new")).await;
     let read_index = read_index(&rig, leader, follower).await;
-    replica.learn_commit(&read_index);
-    assert!(!replica.await_read_index(&read_index).await && replica.is_lagging());
+    replica.reads().learn_commit(&read_index);
+    assert!(!replica.reads().await_read_index(&read_index).await && replica.reads().is_lagging());
     rig.filter(follower).drop_if(|_| false);
-    until("the follower has caught up", || !replica.is_lagging()).await;
-    assert!(replica.await_read_index(&read_index).await && has_new_value(&replica));
+    until("the follower has caught up", || !replica.reads().is_lagging()).await;
+    assert!(replica.reads().await_read_index(&read_index).await && has_new_value(&replica));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -74,11 +73,14 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
     rig.write(&VOTERS, set_for("key", "new", Expiry::AfterMs(3_600_000))).await;
     let replica = rig.at(follower);
     until("the follower has the key", || has_new_value(&replica)).await;
-    let found = replica.read_stale(&one_key("key")).into_lookups().next();
+    let found = replica.reads().read_stale(&one_key("key")).into_lookups().next();
     let Some(Lookup::Hit(entry)) = found else { panic!("{found:?}") };
     let deadline = entry.deadline.unwrap();
-    assert_eq!(replica.read_as_follower(&one_key("key"), deadline - 1).unwrap().time_ms, deadline - 1);
-    assert_eq!(replica.read_as_follower(&one_key("key"), deadline), None);
+    assert_eq!(
+        replica.reads().read_as_follower(&one_key("key"), deadline - 1).unwrap().time_ms,
+        deadline - 1
+    );
+    assert_eq!(replica.reads().read_as_follower(&one_key("key"), deadline), None);
 }
 
 /// A client may already have read the new value from the follower.
@@ -86,12 +88,12 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
 async fn lease_read_is_never_older_than_a_follower() {
     let (rig, leader, follower) = start().await;
     let replica = rig.at(leader);
-    until("the leader has a lease", || replica.can_read_by_lease()).await;
+    until("the leader has a lease", || replica.reads().can_read_by_lease()).await;
     let paused = Paused::at(&replica);
     let writer = Arc::clone(&replica);
     let write = tokio::spawn(async move { propose(&writer, set("key", "new")).await });
     until("the follower has applied the write", || has_new_value(&rig.at(follower))).await;
-    assert!(!replica.can_read_by_lease());
+    assert!(!replica.reads().can_read_by_lease());
     drop(paused);
     soon(write).await.unwrap().unwrap();
 }
@@ -99,11 +101,11 @@ async fn lease_read_is_never_older_than_a_follower() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leader_without_a_quorum_declines_a_read_index_at_once() {
     let (rig, leader, follower) = start().await;
-    let request = rig.at(follower).read_index_request(leader, true).await;
+    let request = rig.at(follower).reads().read_index_request(leader, true).await;
     for other in rig.others(&[leader]) {
         rig.filter(other).drop_if(|seen| seen.service == wire::APPEND);
     }
     let replica = rig.at(leader);
-    let is_declined = || replica.serve_read_index(&request).now_or_never() == Some(None);
+    let is_declined = || replica.reads().serve_read_index(&request).now_or_never() == Some(None);
     until("the leader declines without waiting", is_declined).await;
 }

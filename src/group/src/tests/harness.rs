@@ -23,9 +23,9 @@ use tokio::time::Instant;
 
 use super::fault_injection::MessageFilter;
 use super::helpers::*;
-use crate::replication::wire;
 use crate::{
     Group, GroupDeps, LogFloor, QueryOutput, QueryResult, SnapshotThrottle, clear, settings, stored_log_end,
+    wire,
 };
 
 /// The group that owns every slot.
@@ -71,7 +71,7 @@ impl TestGroup {
         }
         let rig = Self { replicas, _dir: dir };
         rig.heal();
-        rig.at(1).initialize(&VOTERS.into()).await.unwrap();
+        rig.at(1).members().initialize(&VOTERS.into()).await.unwrap();
         rig.leader().await;
         rig
     }
@@ -191,7 +191,7 @@ impl TestGroup {
     /// leases.
     pub(super) async fn grant(&self, voter: NodeId, candidate: NodeId, term: u64) {
         let mut request = VoteRequest::new(Vote::new(term, candidate), self.last_log(voter).await);
-        request.leadership_transfer_from = Some(self.at(voter).metrics().vote);
+        request.leadership_transfer_from = Some(self.at(voter).status().metrics().vote);
         let body = wire::body(GROUP, |out| messages::put_vote_request(out, &request));
         let call = self.transport(candidate).call(voter, Lane::Control, wire::VOTE, body, LONG);
         assert!(wire::decode(call.await.unwrap(), messages::vote_response).unwrap().vote_granted);
@@ -268,7 +268,7 @@ impl TestGroup {
     }
 
     fn mapped(&self, node: NodeId, name: &str) -> bool {
-        self.at(node).read_stale(&one_key(name)).output != QueryOutput::Keys(vec![Lookup::Miss])
+        self.at(node).reads().read_stale(&one_key(name)).output != QueryOutput::Keys(vec![Lookup::Miss])
     }
 }
 

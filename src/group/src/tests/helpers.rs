@@ -43,7 +43,7 @@ pub(super) async fn propose(group: &Group, command: Command) -> Result<Replies, 
 
 /// Reads one key at a replica.
 pub(super) async fn read(group: &Group, name: &str, lease: bool) -> Result<QueryResult, ReadIndexError> {
-    soon(group.read(&one_key(name), proof(lease))).await
+    soon(group.reads().read(&one_key(name), proof(lease))).await
 }
 
 /// By lease, or by a quorum.
@@ -95,7 +95,7 @@ pub(super) fn one_key(name: &str) -> GroupQuery {
 pub(super) async fn committed_unapplied(group: &Group) {
     let applied = || group.leadership.progress.index();
     until("an entry is committed and not applied", || {
-        group.metrics().local_committed.map(|id| id.index) > applied()
+        group.status().metrics().local_committed.map(|id| id.index) > applied()
     })
     .await;
 }

@@ -39,7 +39,7 @@ impl Deposed {
         let leader = rig.at(old);
         tokio::spawn(async move { propose(&leader, set("last", "stored")).await });
         until("the followers have the entry", || rig.nodes_with_key("last").len() == VOTERS.len()).await;
-        let last = rig.at(old).metrics().last_log_index.unwrap();
+        let last = rig.at(old).status().metrics().last_log_index.unwrap();
         rig.filter(old).drop_if(|_| true);
         others.iter().for_each(|&other| rig.filter(other).drop_if(move |seen| seen.from == old));
         rig.write(&others, set("key", "new")).await;
@@ -70,10 +70,10 @@ async fn late_responses_do_not_confirm_a_later_read() {
         let group = deposed.group();
         assert!(group.leads(), "it must not know that it is deposed");
         let quorum_read = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(LONG);
-        let mut reading = Box::pin(group.raft.get_read_linearizer(quorum_read));
+        let mut reading = Box::pin(group.leadership.raft.get_read_linearizer(quorum_read));
         assert!(poll!(&mut reading).is_pending());
         // openraft handles messages in order, so the read has started when this returns.
-        group.raft.with_raft_state(|_| ()).await.unwrap();
+        group.leadership.raft.with_raft_state(|_| ()).await.unwrap();
         let counts = deposed.deliver_responses().await;
         assert!(
             poll!(&mut reading).is_pending(),

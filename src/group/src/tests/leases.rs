@@ -59,7 +59,7 @@ async fn lease_reads_are_never_stale_across_transfers() {
         let leader = rig.leader().await;
         let transferee = VOTERS[(leader as usize) % VOTERS.len()];
         // The transfer may fail if the leader was deposed in the meantime.
-        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
+        let _ = rig.at(leader).members().transfer_to(transferee, Instant::now() + rig.lease()).await;
         register.grow(&rig, &rig.others(&[leader])).await;
     }
     assert!(register.served.load(Ordering::Relaxed) > 0);
@@ -76,11 +76,11 @@ async fn leader_revokes_its_lease_before_sending_a_transfer() {
     let leader = rig.leader().await;
     let group = rig.at(leader);
     soon(group.leadership.established()).await.unwrap();
-    let is_valid = || group.leader_lease.is_valid(&group.leadership);
+    let is_valid = || group.reads.leads_by_lease();
     until("the lease holds", is_valid).await;
     rig.isolate(leader);
     let transferee = rig.others(&[leader])[0];
-    group.raft.trigger().transfer_leader(transferee).await.unwrap();
+    group.leadership.raft.trigger().transfer_leader(transferee).await.unwrap();
     until("the lease is given up", || !is_valid()).await;
     let (_, age) = group.leadership.acknowledged().expect("no other leader was elected");
     assert!(age < rig.lease() * 4 / 5, "the lease expired instead of being revoked, after {age:?}");
@@ -93,11 +93,11 @@ async fn partitioned_leader_serves_lease_reads_for_four_fifths_of_the_lease() {
     let register = Register::default();
     register.grow(&rig, &VOTERS).await;
     let group = rig.at(leader);
-    soon(group.read_index(true)).await.unwrap();
+    soon(group.reads().read_index(true)).await.unwrap();
     // An acknowledgement from the instant of the first lease request counts only if no time has passed, so
     // wait first. Then get a fresh acknowledgement just before the partition.
     pass(rig.lease() / 10).await;
-    soon(group.read_index(false)).await.unwrap();
+    soon(group.reads().read_index(false)).await.unwrap();
     rig.isolate(leader);
     let cut = Instant::now();
     let mut served = 0;
@@ -123,7 +123,7 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     register.grow(&rig, &VOTERS).await;
     rig.cut(leader, b);
     pass(rig.lease()).await;
-    soon(rig.at(leader).read_index(true)).await.unwrap();
+    soon(rig.at(leader).reads().read_index(true)).await.unwrap();
     rig.cut(leader, a);
     rig.restart(a).await;
     let rig = Arc::new(rig);
@@ -132,7 +132,7 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     let ends = Instant::now() + LONG;
     while !elected() {
         assert!(Instant::now() < ends, "no leader was elected");
-        rig.at(b).raft.trigger().elect(true).await.unwrap();
+        rig.at(b).leadership.raft.trigger().elect(true).await.unwrap();
         pass(Duration::from_millis(20)).await;
     }
     register.grow(&rig, &[a, b]).await;

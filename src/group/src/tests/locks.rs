@@ -35,8 +35,8 @@ async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
     let deadline = leader.propose(locking).await.unwrap().time_ms + 10;
     until("the deadline passes", || leader.now_ms() > deadline).await;
     let (unordered, ordered) = (Batch::new(&[reader(2, false)]), Batch::new(&[reader(3, true)]));
-    assert_eq!(leader.await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
-    let mut waiting = pin!(leader.await_keys(&ordered));
+    assert_eq!(leader.latches().await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
+    let mut waiting = pin!(leader.latches().await_keys(&ordered));
     assert!(poll!(&mut waiting).is_pending());
     rig.write(&VOTERS, commit(1)).await;
     soon(waiting).await.unwrap();
@@ -51,7 +51,7 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
     let query = GroupQuery::Keys(["slow", "first", "second"].map(|name| (key(name), ValuePart::Full)).into());
     let mut reading = pin!(async {
         loop {
-            if let Ok(result) = leader.read(&query, LeadershipProof::Quorum).await {
+            if let Ok(result) = leader.reads().read(&query, LeadershipProof::Quorum).await {
                 return result;
             }
             pass(POLL).await;
@@ -87,13 +87,13 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
         leader.propose(reader(id, true, "key")).await.unwrap();
         until("the key is locked", || leader.leadership.applied.has_locked_keys()).await;
         let write = Batch::new(&[command]);
-        let mut writing = pin!(leader.await_keys(&write));
+        let mut writing = pin!(leader.latches().await_keys(&write));
         assert!(poll!(&mut writing).is_pending());
         let (unordered, ordered, other) =
             (reader(3, false, "key"), reader(4, true, "key"), reader(5, false, "other"));
-        assert_eq!(leader.await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
-        assert!(leader.await_keys(&other).await.unwrap().is_empty());
-        let mut reading = pin!(leader.await_keys(&ordered));
+        assert_eq!(leader.latches().await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
+        assert!(leader.latches().await_keys(&other).await.unwrap().is_empty());
+        let mut reading = pin!(leader.latches().await_keys(&ordered));
         assert!(poll!(&mut reading).is_pending());
         rig.write(&VOTERS, commit(id)).await;
         let tickets = soon(writing).await.unwrap();

@@ -10,8 +10,7 @@ use tokio::time::Instant;
 use super::harness::*;
 use super::helpers::*;
 use crate::limits::{CAUGHT_UP_LAG, VOTER_ACKED_WITHIN};
-use crate::replication::wire;
-use crate::{ChangeError, ProposeError, settings};
+use crate::{ChangeError, ProposeError, settings, wire};
 
 /// Long enough for many heartbeat round trips.
 const WHILE: std::time::Duration = std::time::Duration::from_millis(500);
@@ -38,18 +37,24 @@ async fn a_learner_becomes_a_voter_and_leaves_again() {
     rig.write(&VOTERS, set("key", "old")).await;
     let fourth = rig.at(FOURTH);
     let group = leader(&rig).await;
-    soon(group.add_learner(FOURTH)).await.unwrap();
+    soon(group.members().add_learner(FOURTH)).await.unwrap();
     until("it holds what the voters do", || {
-        value(&fourth.read_stale(&one_key("key"))).as_deref() == Some("old")
+        value(&fourth.reads().read_stale(&one_key("key"))).as_deref() == Some("old")
     })
     .await;
-    assert_eq!((group.summary().learners, group.voters()), (vec![FOURTH], BTreeSet::from(VOTERS)));
+    assert_eq!(
+        (group.status().summary().learners, group.status().voters()),
+        (vec![FOURTH], BTreeSet::from(VOTERS))
+    );
     assert_serves_nothing(&rig, FOURTH).await;
 
-    soon(group.promote(FOURTH)).await.unwrap();
-    assert_eq!(group.voters(), BTreeSet::from([1, 2, 3, FOURTH]));
-    soon(group.remove_voter(FOURTH)).await.unwrap();
-    assert_eq!((group.summary().learners, group.voters()), (vec![], BTreeSet::from(VOTERS)));
+    soon(group.members().promote(FOURTH)).await.unwrap();
+    assert_eq!(group.status().voters(), BTreeSet::from([1, 2, 3, FOURTH]));
+    soon(group.members().remove_voter(FOURTH)).await.unwrap();
+    assert_eq!(
+        (group.status().summary().learners, group.status().voters()),
+        (vec![], BTreeSet::from(VOTERS))
+    );
 
     rig.write(&VOTERS, set("key", "new")).await;
     assert_serves_nothing(&rig, FOURTH).await;
@@ -68,10 +73,10 @@ async fn unresponsive_learner_is_not_caught_up_with_a_short_log() {
     rig.write(&VOTERS, set("key", "old")).await;
     rig.isolate(FOURTH);
     let group = leader(&rig).await;
-    let early = tokio::time::timeout(WHILE, group.add_learner(FOURTH)).await;
+    let early = tokio::time::timeout(WHILE, group.members().add_learner(FOURTH)).await;
     assert!(early.is_err(), "{early:?}");
     rig.heal();
-    soon(group.add_learner(FOURTH)).await.unwrap();
+    soon(group.members().add_learner(FOURTH)).await.unwrap();
 }
 
 /// A voter with an empty log would count for the majority and could not help to make one.
@@ -83,11 +88,11 @@ async fn a_learner_has_not_caught_up_before_its_log_has() {
         rig.write(&VOTERS, set("key", number)).await;
     }
     let group = leader(&rig).await;
-    let early = tokio::time::timeout(rig.lease(), group.add_learner(FOURTH)).await;
+    let early = tokio::time::timeout(rig.lease(), group.members().add_learner(FOURTH)).await;
     assert!(early.is_err(), "it cannot have got anything: {early:?}");
     rig.heal();
-    let leader_last = group.metrics().last_log_index;
-    soon(leader(&rig).await.add_learner(FOURTH)).await.unwrap();
+    let leader_last = group.status().metrics().last_log_index;
+    soon(leader(&rig).await.members().add_learner(FOURTH)).await.unwrap();
     // openraft's metrics may be stale.
     let fourth = rig.at(FOURTH);
     let received = fourth.log.group_stats(fourth.id()).last_index;
@@ -99,8 +104,8 @@ async fn a_learner_does_not_count_for_a_majority() {
     let rig = TestGroup::start(4, with_lease(800)).await;
     rig.write(&VOTERS, set("key", 1)).await;
     let group = leader(&rig).await;
-    soon(group.add_learner(FOURTH)).await.unwrap();
-    let led_by = group.view(false).seen_by;
+    soon(group.members().add_learner(FOURTH)).await.unwrap();
+    let led_by = group.status().view(false).seen_by;
     rig.others(&[led_by, FOURTH]).into_iter().for_each(|voter| rig.isolate(voter));
     rig.join(led_by, FOURTH);
     let result = read(&group, "key", false).await;
@@ -113,16 +118,19 @@ async fn change_that_would_lose_quorum_is_rejected() {
     let led_by = rig.leader().await;
     let [lost, healthy] = rig.others(&[led_by])[..] else { panic!("three nodes") };
     let group = rig.at(led_by);
-    let healthy_voters = || group.healthy_voters(&group.metrics(), VOTER_ACKED_WITHIN);
+    let healthy_voters = || group.status().healthy_voters(&group.status().metrics(), VOTER_ACKED_WITHIN);
     until("all voters are healthy", || healthy_voters() == VOTERS.into()).await;
     rig.isolate(lost);
     until("the lost voter is missed", || healthy_voters() == [led_by, healthy].into()).await;
-    let before = group.metrics().last_log_index;
-    let refused = soon(group.remove_voter(healthy)).await;
+    let before = group.status().metrics().last_log_index;
+    let refused = soon(group.members().remove_voter(healthy)).await;
     assert!(matches!(refused, Err(ChangeError::WouldLoseQuorum(_))), "{refused:?}");
-    assert_eq!((group.metrics().last_log_index, group.voters()), (before, BTreeSet::from(VOTERS)));
-    soon(group.remove_voter(lost)).await.unwrap();
-    assert_eq!(group.voters(), BTreeSet::from([led_by, healthy]));
+    assert_eq!(
+        (group.status().metrics().last_log_index, group.status().voters()),
+        (before, BTreeSet::from(VOTERS))
+    );
+    soon(group.members().remove_voter(lost)).await.unwrap();
+    assert_eq!(group.status().voters(), BTreeSet::from([led_by, healthy]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -131,7 +139,7 @@ async fn a_leader_that_was_removed_serves_nothing() {
     rig.write(&VOTERS, set("key", "old")).await;
     let old = rig.leader().await;
     let others = rig.others(&[old]);
-    soon(rig.at(old).remove_voter(old)).await.unwrap();
+    soon(rig.at(old).members().remove_voter(old)).await.unwrap();
     rig.write(&others, set("key", "new")).await;
     assert_serves_nothing(&rig, old).await;
     assert_eq!(value(&rig.read(&others, "key").await).as_deref(), Some("new"));
@@ -144,9 +152,9 @@ async fn removed_leader_cannot_change_membership() {
     let old = rig.leader_of(&VOTERS).await;
     let group = rig.at(old);
     let other = VOTERS.into_iter().find(|voter| *voter != old).unwrap();
-    soon(group.remove_voter(old)).await.unwrap();
+    soon(group.members().remove_voter(old)).await.unwrap();
     let members = ChangeMembers::RemoveVoters(BTreeSet::from([other]));
-    let refused = soon(group.change(members, false)).await;
+    let refused = soon(group.members().change(members, false)).await;
     assert!(matches!(refused, Err(ChangeError::NotLeader(_))), "{refused:?}");
 }
 
@@ -160,14 +168,14 @@ async fn removed_leader_steps_down_without_a_successor() {
         rig.filter(transferee)
             .drop_if(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
         // The last voter could elect itself.
-        rig.at(transferee).raft.runtime_config().elect(false);
+        rig.at(transferee).leadership.raft.runtime_config().elect(false);
     }
-    soon(group.remove_voter(others[0])).await.unwrap();
-    soon(group.remove_voter(old)).await.unwrap();
-    until("it has stepped down", || group.metrics().state != ServerState::Leader).await;
-    assert_eq!(group.metrics().current_leader, Some(old), "else this shows nothing");
-    assert_eq!((group.leads(), group.leader(), group.last_leader()), (false, None, None));
-    assert!(group.await_other_leader(None).now_or_never().is_none(), "it is no new leader either");
+    soon(group.members().remove_voter(others[0])).await.unwrap();
+    soon(group.members().remove_voter(old)).await.unwrap();
+    until("it has stepped down", || group.status().metrics().state != ServerState::Leader).await;
+    assert_eq!(group.status().metrics().current_leader, Some(old), "else this shows nothing");
+    assert_eq!((group.leads(), group.status().leader(), group.status().last_leader()), (false, None, None));
+    assert!(group.status().await_other_leader(None).now_or_never().is_none(), "it is no new leader either");
     assert_serves_nothing(&rig, old).await;
 }
 
@@ -177,20 +185,23 @@ async fn changes_require_the_leader_and_valid_members() {
     rig.write(&VOTERS, set("key", 1)).await;
     let led_by = rig.leader().await;
     let follower = rig.at(rig.others(&[led_by, FOURTH])[0]);
-    for refused in [soon(follower.add_learner(FOURTH)).await, soon(follower.remove_voter(led_by)).await] {
+    for refused in [
+        soon(follower.members().add_learner(FOURTH)).await,
+        soon(follower.members().remove_voter(led_by)).await,
+    ] {
         assert!(matches!(refused, Err(ChangeError::NotLeader(_))), "{refused:?}");
     }
     let group = rig.at(led_by);
     let ends = Instant::now() + LONG;
     for refused in [
-        soon(group.remove_voter(FOURTH)).await,
-        soon(group.remove_learner(led_by)).await,
-        soon(group.promote(FOURTH)).await,
-        soon(group.transfer_to(FOURTH, ends)).await,
+        soon(group.members().remove_voter(FOURTH)).await,
+        soon(group.members().remove_learner(led_by)).await,
+        soon(group.members().promote(FOURTH)).await,
+        soon(group.members().transfer_to(FOURTH, ends)).await,
     ] {
         assert!(matches!(refused, Err(ChangeError::NotAMember(_))), "{refused:?}");
     }
-    assert_eq!(group.voters(), BTreeSet::from(VOTERS));
+    assert_eq!(group.status().voters(), BTreeSet::from(VOTERS));
 }
 
 /// A replica may be reopened, as during bootstrap, and a task that waits on the old instance would never
@@ -218,12 +229,12 @@ async fn leader_stays_until_the_transferee_has_the_committed_entries() {
     rig.write(&[led_by], set("key", "new")).await;
 
     // The transferee counts as unresponsive instead if its last acknowledgement is already too old.
-    let refused = leader.transfer_to(transferee, Instant::now() + VOTER_ACKED_WITHIN).await;
+    let refused = leader.members().transfer_to(transferee, Instant::now() + VOTER_ACKED_WITHIN).await;
     assert!(matches!(refused, Err(ChangeError::Lagging(_) | ChangeError::Unresponsive(_))), "{refused:?}");
     assert!(rig.filter(transferee).seen(wire::TRANSFER).is_empty());
     soon(propose(&leader, set("key", "still writable"))).await.unwrap();
 
     rig.filter(transferee).drop_if(|_| false);
     rig.converged(&VOTERS).await;
-    leader.transfer_to(transferee, Instant::now() + LONG).await.unwrap();
+    leader.members().transfer_to(transferee, Instant::now() + LONG).await.unwrap();
 }

@@ -42,8 +42,8 @@ async fn openraft_appends_nothing_that_it_forwards() {
     let old = rig.leader().await;
     let transferee = rig.others(&[old])[0];
     let outdated = rig.at(old).leadership.current().unwrap();
-    rig.at(old).transfer_to(transferee, Instant::now() + LONG).await.unwrap();
-    rig.at(transferee).transfer_to(old, Instant::now() + LONG).await.unwrap();
+    rig.at(old).members().transfer_to(transferee, Instant::now() + LONG).await.unwrap();
+    rig.at(transferee).members().transfer_to(old, Instant::now() + LONG).await.unwrap();
     until("the old leader leads again", || rig.at(old).leads()).await;
     for (node, name) in [(old, "outdated-leadership"), (transferee, "at-a-follower")] {
         let refused = written_as(&rig.at(node), outdated, name).await;
@@ -61,7 +61,7 @@ async fn written_as(
     name: &str,
 ) -> Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError> {
     let (responder, outcome) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
-    group.raft.write(entry(name)).with_leader(leader).responder(responder).await.unwrap();
+    group.leadership.raft.write(entry(name)).with_leader(leader).responder(responder).await.unwrap();
     soon(outcome).await
 }
 
@@ -125,7 +125,7 @@ async fn outcomes_are_accurate_across_leadership_transfers() {
         let leader = rig.leader().await;
         let transferee = VOTERS[(leader as usize) % VOTERS.len()];
         // The transfer may fail if the leader was deposed in the meantime.
-        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
+        let _ = rig.at(leader).members().transfer_to(transferee, Instant::now() + rig.lease()).await;
     }
     proposers.iter().for_each(|proposer| proposer.abort());
     rig.write(&VOTERS, set("behind", 1)).await;

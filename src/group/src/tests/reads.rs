@@ -9,8 +9,7 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::replication::wire;
-use crate::{Follower, LeadershipProof, QueryResult, ReadIndexError};
+use crate::{Follower, LeadershipProof, QueryResult, ReadIndexError, wire};
 
 /// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);
@@ -33,7 +32,7 @@ async fn partitioned_leader_never_serves_a_stale_read() {
     }
     assert_eq!(value(&rig.read(&others, "key").await).as_deref(), Some("new"));
     rig.heal();
-    let up_to_date = || value(&rig.at(old).read_stale(&one_key("key"))).as_deref() == Some("new");
+    let up_to_date = || value(&rig.at(old).reads().read_stale(&one_key("key"))).as_deref() == Some("new");
     let ends = Instant::now() + WHILE;
     while Instant::now() < ends || !up_to_date() {
         assert!(Instant::now() < ends + LONG, "node {new}'s write never reached node {old}");
@@ -65,7 +64,8 @@ async fn read_for(
     node: NodeId,
     term: u64,
 ) -> Result<QueryResult, ReadIndexError> {
-    soon(rig.at(leader).read(&one_key("key"), LeadershipProof::Follower(Follower { node, term }))).await
+    soon(rig.at(leader).reads().read(&one_key("key"), LeadershipProof::Follower(Follower { node, term })))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -75,14 +75,14 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
     rig.write(&VOTERS, set("key", "there")).await;
     rig.converged(&VOTERS).await;
     let follower = rig.others(&[leader, 4])[0];
-    let term = rig.at(follower).follows(leader).await.expect("it follows").term;
+    let term = rig.at(follower).reads().follows(leader).await.expect("it follows").term;
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::VOTE | wire::POLL));
     }
-    let fresh_at = rig.at(leader).fresh_at.load(Ordering::Acquire);
+    let fresh_at = rig.at(leader).reads.fresh_at.load(Ordering::Acquire);
     assert_eq!(value(&read_for(&rig, leader, follower, term).await.unwrap()).as_deref(), Some("there"));
     assert_eq!(
-        rig.at(leader).fresh_at.load(Ordering::Acquire),
+        rig.at(leader).reads.fresh_at.load(Ordering::Acquire),
         fresh_at,
         "the follower's confirmation may be stale"
     );
@@ -101,12 +101,12 @@ async fn vote_for_another_candidate_voids_follower_confirmation() {
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&VOTERS).await;
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
-    let term = rig.at(one).follows(leader).await.expect("it follows").term;
+    let term = rig.at(one).reads().follows(leader).await.expect("it follows").term;
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::POLL));
     }
     rig.grant(one, other, term + 1).await;
-    assert_eq!(rig.at(one).follows(leader).await, None);
+    assert_eq!(rig.at(one).reads().follows(leader).await, None);
     rig.grant(leader, other, term + 1).await;
     let result = tokio::time::timeout(WHILE, read_for(&rig, leader, one, term)).await;
     assert!(!matches!(result, Ok(Ok(_))), "it has voted for node {other}: {result:?}");
@@ -127,13 +127,13 @@ async fn a_read_waits_until_its_index_is_applied() {
         let leadership_proof = match proof {
             "lease" => LeadershipProof::Lease,
             "quorum" => LeadershipProof::Quorum,
-            _ => {
-                LeadershipProof::Follower(rig.at(rig.others(&[id])[0]).follows(id).await.expect("it follows"))
-            }
+            _ => LeadershipProof::Follower(
+                rig.at(rig.others(&[id])[0]).reads().follows(id).await.expect("it follows"),
+            ),
         };
         let reader = leader.clone();
         let mut reading =
-            tokio::spawn(async move { soon(reader.read(&one_key("key"), leadership_proof)).await });
+            tokio::spawn(async move { soon(reader.reads().read(&one_key("key"), leadership_proof)).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         assert!(early.is_err(), "served before its index was applied: {early:?}");
         drop(paused);
@@ -157,7 +157,7 @@ async fn new_leader_applies_earlier_entries_before_serving_reads() {
         rig.converged(&VOTERS).await;
         let paused = Paused::at(&rig.at(transferee));
         rig.write(&[old], set("key", "new")).await;
-        rig.at(old).transfer_to(transferee, Instant::now() + LONG).await.unwrap();
+        rig.at(old).members().transfer_to(transferee, Instant::now() + LONG).await.unwrap();
         until("the transferee leads", || rig.at(transferee).leads()).await;
         let reader = rig.at(transferee);
         let mut reading = tokio::spawn(async move { read(&reader, "key", lease).await });
@@ -183,15 +183,16 @@ async fn a_replica_is_caught_up_only_once_it_has_applied_the_index() {
     rig.isolate(behind);
     rig.write(&rig.others(&[behind]), set("key", "new")).await;
     let started_ms = boot_ms();
-    let index = soon(rig.at(rig.leader_of(&rig.others(&[behind])).await).read_index(false)).await.unwrap();
+    let index =
+        soon(rig.at(rig.leader_of(&rig.others(&[behind])).await).reads().read_index(false)).await.unwrap();
     let replica = rig.at(behind);
-    let early = tokio::time::timeout(WHILE, replica.caught_up(index, started_ms)).await;
+    let early = tokio::time::timeout(WHILE, replica.reads().caught_up(index, started_ms)).await;
     assert!(early.is_err(), "it cannot have received the write: {early:?}");
-    assert_eq!(replica.staleness(), None, "nothing has confirmed it yet");
+    assert_eq!(replica.reads().staleness(), None, "nothing has confirmed it yet");
     rig.heal();
-    soon(replica.caught_up(index, started_ms)).await.unwrap();
-    assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("new"));
-    let staleness_ms = replica.staleness().expect("a round has confirmed it").as_millis() as u64;
+    soon(replica.reads().caught_up(index, started_ms)).await.unwrap();
+    assert_eq!(value(&replica.reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
+    let staleness_ms = replica.reads().staleness().expect("a round has confirmed it").as_millis() as u64;
     assert!(
         staleness_ms <= boot_ms() - started_ms + 1,
         "{staleness_ms} ms is more than has passed since the round began"

@@ -10,8 +10,7 @@ use tokio::time::Instant;
 use super::harness::*;
 use super::helpers::*;
 use crate::limits::VOTER_ACKED_WITHIN;
-use crate::replication::wire;
-use crate::{ChangeError, LogFloor, settings};
+use crate::{ChangeError, LogFloor, settings, wire};
 
 const FOURTH: NodeId = 4;
 const FIFTH: NodeId = 5;
@@ -23,8 +22,8 @@ async fn promote(rig: &TestGroup, nodes: &[NodeId]) {
     rig.write(&VOTERS, set("key", "first")).await;
     for &node in nodes {
         let group = rig.at(rig.leader().await);
-        soon(group.add_learner(node)).await.unwrap();
-        soon(group.promote(node)).await.unwrap();
+        soon(group.members().add_learner(node)).await.unwrap();
+        soon(group.members().promote(node)).await.unwrap();
     }
 }
 
@@ -33,9 +32,9 @@ async fn purge(rig: &TestGroup, nodes: &[NodeId]) {
     rig.converged(nodes).await;
     for &node in nodes {
         let group = rig.at(node);
-        soon(group.snapshot(Instant::now() + LONG)).await.unwrap();
-        group.raft.trigger().purge_log(group.leadership.progress.index().unwrap()).await.unwrap();
-        until("the log is purged", || group.view(false).log_first.is_none()).await;
+        soon(group.snapshots().take(Instant::now() + LONG)).await.unwrap();
+        group.leadership.raft.trigger().purge_log(group.leadership.progress.index().unwrap()).await.unwrap();
+        until("the log is purged", || group.status().view(false).log_first.is_none()).await;
     }
 }
 
@@ -53,7 +52,7 @@ async fn removed_voter_keeps_only_its_vote_and_rejoins_by_snapshot() {
     purge(&rig, &all).await;
     rig.write(&VOTERS, set("key", "behind the snapshot")).await;
     rig.converged(&all).await;
-    soon(rig.at(rig.leader().await).remove_voter(FOURTH)).await.unwrap();
+    soon(rig.at(rig.leader().await).members().remove_voter(FOURTH)).await.unwrap();
     let vote = rig.log(FOURTH).vote(GROUP).unwrap();
 
     let floor = rig.clear(FOURTH).await;
@@ -67,11 +66,11 @@ async fn removed_voter_keeps_only_its_vote_and_rejoins_by_snapshot() {
     promote(&rig, &[FOURTH]).await;
     rig.write(&VOTERS, set("key", "new")).await;
     rig.converged(&all).await;
-    assert_eq!(value(&rig.at(FOURTH).read_stale(&one_key("key"))).as_deref(), Some("new"));
+    assert_eq!(value(&rig.at(FOURTH).reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
     assert!(rig.snapshots(FOURTH).current(GROUP).is_some(), "its log alone cannot hold everything");
     // It is a full voter again, and may lead.
     let leader = rig.at(rig.leader().await);
-    soon(leader.transfer_to(FOURTH, Instant::now() + LONG)).await.unwrap();
+    soon(leader.members().transfer_to(FOURTH, Instant::now() + LONG)).await.unwrap();
     rig.restart(FOURTH).await;
 }
 
@@ -83,15 +82,15 @@ async fn is_elected_by_removed_voters(remembered: impl Fn(LogFloor) -> Option<Lo
     promote(&rig, &[FOURTH, FIFTH]).await;
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&rig.others(&[])).await;
-    soon(rig.at(rig.leader().await).transfer_to(1, Instant::now() + LONG)).await.unwrap();
+    soon(rig.at(rig.leader().await).members().transfer_to(1, Instant::now() + LONG)).await.unwrap();
     rig.isolate(3);
     for gone in [FIFTH, FOURTH] {
         let leader = rig.leader_of(&[1, 2, FOURTH]).await;
         assert_eq!(leader, 1);
-        soon(rig.at(leader).remove_voter(gone)).await.unwrap();
+        soon(rig.at(leader).members().remove_voter(gone)).await.unwrap();
         rig.write(&[1], set("key", "acknowledged")).await;
     }
-    assert_eq!(rig.at(1).voters(), BTreeSet::from(VOTERS));
+    assert_eq!(rig.at(1).status().voters(), BTreeSet::from(VOTERS));
     for gone in [FOURTH, FIFTH] {
         let floor = rig.clear(gone).await;
         rig.reopen_cleared(gone, remembered(floor)).await;
@@ -129,15 +128,15 @@ async fn removal_must_be_committed_and_confirmed_by_the_leader() {
     promote(&rig, &[FOURTH]).await;
     let led_by = rig.leader_of(&VOTERS).await;
     let leader = rig.at(led_by);
-    assert!(!soon(leader.excludes(FOURTH)).await.unwrap());
+    assert!(!soon(leader.members().excludes(FOURTH)).await.unwrap());
     assert!(
-        soon(rig.at(rig.others(&[led_by])[0]).excludes(FIFTH)).await.is_err(),
+        soon(rig.at(rig.others(&[led_by])[0]).members().excludes(FIFTH)).await.is_err(),
         "a follower cannot confirm a removal"
     );
-    soon(leader.remove_voter(FOURTH)).await.unwrap();
-    assert!(soon(leader.excludes(FOURTH)).await.unwrap());
+    soon(leader.members().remove_voter(FOURTH)).await.unwrap();
+    assert!(soon(leader.members().excludes(FOURTH)).await.unwrap());
     rig.isolate(led_by);
-    let alone = tokio::time::timeout(rig.lease(), leader.excludes(FOURTH)).await;
+    let alone = tokio::time::timeout(rig.lease(), leader.members().excludes(FOURTH)).await;
     assert!(!matches!(alone, Ok(Ok(_))), "{alone:?}");
 }
 
@@ -169,17 +168,17 @@ async fn leader_stays_until_a_rejoined_transferee_reaches_its_log_floor() {
     promote(&rig, &[FOURTH]).await;
     rig.converged(&rig.others(&[])).await;
     let leader = rig.at(rig.leader_of(&VOTERS).await);
-    soon(leader.remove_voter(FOURTH)).await.unwrap();
+    soon(leader.members().remove_voter(FOURTH)).await.unwrap();
     let floor = rig.clear(FOURTH).await;
     rig.reopen_cleared(FOURTH, Some(floor)).await;
     let paused = Paused::at(&rig.at(FOURTH));
     promote(&rig, &[FOURTH]).await;
 
-    let refused = leader.transfer_to(FOURTH, Instant::now() + 2 * VOTER_ACKED_WITHIN).await;
+    let refused = leader.members().transfer_to(FOURTH, Instant::now() + 2 * VOTER_ACKED_WITHIN).await;
     assert!(matches!(refused, Err(ChangeError::Lagging(_))), "{refused:?}");
     assert!(rig.filter(FOURTH).seen(wire::TRANSFER).is_empty());
     soon(propose(&leader, set("key", "still writable"))).await.unwrap();
 
     drop(paused);
-    leader.transfer_to(FOURTH, Instant::now() + LONG).await.unwrap();
+    leader.members().transfer_to(FOURTH, Instant::now() + LONG).await.unwrap();
 }

@@ -27,7 +27,7 @@ fn page() -> GroupQuery {
 }
 
 async fn seek(group: &Group, query: &GroupQuery, lease: bool) -> Result<QueryResult, ReadIndexError> {
-    soon(group.read(query, proof(lease))).await
+    soon(group.reads().read(query, proof(lease))).await
 }
 
 /// The values of a page.
@@ -53,7 +53,11 @@ async fn partitioned_leader_serves_no_scan_or_count() {
         }
     }
     assert_eq!(values(&seek(&rig.at(new), &page(), false).await.unwrap()), ["new"]);
-    assert_eq!(values(&rig.at(old).read_stale(&page())), ["old"], "it holds the old value all the while");
+    assert_eq!(
+        values(&rig.at(old).reads().read_stale(&page())),
+        ["old"],
+        "it holds the old value all the while"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

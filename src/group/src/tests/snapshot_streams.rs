@@ -17,9 +17,8 @@ use tokio::time::Instant;
 use super::harness::*;
 use super::helpers::*;
 use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
-use crate::replication::wire;
-use crate::replication::wire::Offer;
-use crate::{Destination, SnapshotReceiver};
+use crate::wire::Offer;
+use crate::{Destination, SnapshotReceiver, wire};
 
 /// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
 fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
@@ -54,8 +53,8 @@ async fn stream_resumes_after_each_partition_despite_new_snapshots() {
         rig.isolate(behind);
         rig.write(&ahead, set("key", format!("new {round}"))).await;
         for &node in &ahead {
-            rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
-            rig.at(node).purge_up_to_snapshot(0).await;
+            rig.at(node).snapshots().take(Instant::now() + LONG).await.unwrap();
+            rig.at(node).snapshots().purge_up_to_snapshot(0).await;
         }
     }
     let counted = passed.clone();
@@ -71,7 +70,7 @@ async fn stream_resumes_after_each_partition_despite_new_snapshots() {
     let newest = rig.snapshots(ahead[0]).current(GROUP).unwrap();
     assert!(received.metadata().last < newest.metadata().last, "the first one was sent to its end");
     until("the snapshot is released", || {
-        ahead.iter().all(|&node| rig.at(node).pinned_snapshot_index(0).is_none())
+        ahead.iter().all(|&node| rig.at(node).snapshots().pinned_snapshot_index(0).is_none())
     })
     .await;
 }
@@ -85,13 +84,13 @@ async fn offline_follower_pins_neither_snapshot_nor_log() {
     }
     rig.converged(&ahead).await;
     let leader = rig.at(rig.leader_of(&ahead).await);
-    let covered = leader.snapshot(Instant::now() + LONG).await.unwrap();
-    leader.purge_up_to_snapshot(0).await;
+    let covered = leader.snapshots().take(Instant::now() + LONG).await.unwrap();
+    leader.snapshots().purge_up_to_snapshot(0).await;
     until("the log behind the newest snapshot goes", || {
-        leader.view(false).log_first.is_none_or(|first| Some(first) > covered)
+        leader.status().view(false).log_first.is_none_or(|first| Some(first) > covered)
     })
     .await;
-    assert_eq!(leader.pinned_snapshot_index(0), None);
+    assert_eq!(leader.snapshots().pinned_snapshot_index(0), None);
     rig.heal();
     assert_same_state(&rig).await;
     let received = received(&rig, behind).await;
@@ -111,27 +110,27 @@ async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     });
     rig.heal();
     until("it has the snapshot", || {
-        installed.load(Ordering::Relaxed) && rig.at(behind).metrics().snapshot.is_some()
+        installed.load(Ordering::Relaxed) && rig.at(behind).status().metrics().snapshot.is_some()
     })
     .await;
     let leader = rig.at(rig.leader_of(&ahead).await);
-    let covered = rig.at(behind).metrics().snapshot.map(|last| last.index);
+    let covered = rig.at(behind).status().metrics().snapshot.map(|last| last.index);
     until("its leader knows", || {
-        let replicas = leader.view(false).replicas;
+        let replicas = leader.status().view(false).replicas;
         replicas.iter().any(|replica| replica.node == behind && replica.matched >= covered)
     })
     .await;
     for number in 0..5 {
         rig.write(&ahead, set("key", format!("newer {number}"))).await;
     }
-    leader.snapshot(Instant::now() + LONG).await.unwrap();
-    leader.purge_up_to_snapshot(0).await;
-    assert_eq!(leader.pinned_snapshot_index(0), covered, "the log behind it stays");
+    leader.snapshots().take(Instant::now() + LONG).await.unwrap();
+    leader.snapshots().purge_up_to_snapshot(0).await;
+    assert_eq!(leader.snapshots().pinned_snapshot_index(0), covered, "the log behind it stays");
     let offered = rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
     rig.filter(behind).drop_if(|_| false);
     assert_same_state(&rig).await;
     assert_eq!(rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len(), offered, "it caught up from the log");
-    until("the snapshot is released", || leader.pinned_snapshot_index(0).is_none()).await;
+    until("the snapshot is released", || leader.snapshots().pinned_snapshot_index(0).is_none()).await;
 }
 
 /// Speaks to a node's receiver as a sender would.
@@ -150,7 +149,7 @@ impl<'r> Peer<'r> {
         for number in 0..4 {
             rig.write(&VOTERS, set(&format!("bulk-{number}"), super::snapshots::bulk(number))).await;
         }
-        rig.at(from).snapshot(Instant::now() + LONG).await.unwrap();
+        rig.at(from).snapshots().take(Instant::now() + LONG).await.unwrap();
         let snapshot = rig.snapshots(from).current(GROUP).unwrap();
         assert!(snapshot.chunks() > 2);
         Self { rig, from, to, snapshot }
@@ -186,7 +185,7 @@ impl<'r> Peer<'r> {
     }
 
     async fn end(&self, stream: u32) -> Result<Vote, CallError> {
-        let vote = self.rig.at(self.from).metrics().vote;
+        let vote = self.rig.at(self.from).status().metrics().vote;
         let put = |out: &mut Vec<u8>| {
             put_u32(out, stream);
             messages::put_vote(out, &vote);
@@ -261,7 +260,7 @@ async fn stream_is_not_resent_after_a_lost_final_response() {
 async fn stalled_stream_is_dropped() {
     let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
-    let (raft, store) = (rig.at(peer.to).raft.clone(), rig.snapshots(peer.to).clone());
+    let (raft, store) = (rig.at(peer.to).leadership.raft.clone(), rig.snapshots(peer.to).clone());
     let kept_for = Duration::from_millis(500);
     let receiver = SnapshotReceiver::spawn_with(
         GROUP,
@@ -286,19 +285,23 @@ async fn unreadable_snapshot_is_replaced_by_a_new_one() {
     let streams_started = move |rig: &TestGroup| rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
     rig.filter(behind).drop_if(|seen| seen.service == wire::SNAPSHOT_CHUNK);
     rig.heal();
-    until("the stream has begun", || leader.pinned_snapshot_index(0).is_some() && streams_started(&rig) > 0)
-        .await;
+    until("the stream has begun", || {
+        leader.snapshots().pinned_snapshot_index(0).is_some() && streams_started(&rig) > 0
+    })
+    .await;
     // The next attempt gets no response, so nothing is read while the snapshot is replaced.
     let before = streams_started(&rig);
     rig.filter(behind).drop_if(|seen| [wire::SNAPSHOT_BEGIN, wire::SNAPSHOT_CHUNK].contains(&seen.service));
     until("the stream begins again", || streams_started(&rig) > before).await;
     let store = rig.snapshots(led_by).clone();
     assert!(store.remove(GROUP).unwrap());
-    soon(leader.snapshot(Instant::now() + LONG)).await.unwrap();
+    soon(leader.snapshots().take(Instant::now() + LONG)).await.unwrap();
     until("there is another", || store.current(GROUP).is_some()).await;
     rig.filter(behind).drop_if(|_| false);
     let replica = rig.at(behind);
-    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
-        .await;
+    until("it holds the new state", || {
+        value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
+    })
+    .await;
     assert_same_state(&rig).await;
 }

@@ -11,8 +11,7 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::ChangeError;
-use crate::replication::wire;
+use crate::{ChangeError, wire};
 
 /// Chunks that the snapshot takes at the least.
 pub(super) const CHUNKS: usize = 6;
@@ -51,12 +50,14 @@ pub(super) async fn with_one_left_behind() -> (TestGroup, NodeId, Vec<NodeId>) {
     let (rig, behind, ahead) = with_one_away().await;
     for &node in &ahead {
         // On both nodes, so that it does not matter which one ends up as the leader.
-        let covered = rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
+        let covered = rig.at(node).snapshots().take(Instant::now() + LONG).await.unwrap();
         assert!(covered.is_some());
-        rig.at(node).purge_up_to_snapshot(0).await;
+        rig.at(node).snapshots().purge_up_to_snapshot(0).await;
         let missed = rig.at(behind).leadership.progress.index().unwrap() + 1;
-        until("the log is purged", || rig.at(node).view(false).log_first.is_none_or(|first| first > missed))
-            .await;
+        until("the log is purged", || {
+            rig.at(node).status().view(false).log_first.is_none_or(|first| first > missed)
+        })
+        .await;
     }
     (rig, behind, ahead)
 }
@@ -64,7 +65,7 @@ pub(super) async fn with_one_left_behind() -> (TestGroup, NodeId, Vec<NodeId>) {
 pub(super) async fn assert_same_state(rig: &TestGroup) {
     rig.converged(&VOTERS).await;
     until("all hold the same", || {
-        let views = VOTERS.map(|node| rig.at(node).view(true));
+        let views = VOTERS.map(|node| rig.at(node).status().view(true));
         let applied = views.each_ref().map(|view| view.applied);
         // Ticks and elections move on: compare what is as far.
         applied.windows(2).all(|pair| pair[0] == pair[1])
@@ -97,11 +98,11 @@ async fn leader_with_an_unreadable_log_is_replaced() {
     only_on_disk(&rig, leader).await;
     rig.corrupt_log(leader);
     rig.heal();
-    until("its replica has stopped", || rig.at(leader).metrics().running_state.is_err()).await;
+    until("its replica has stopped", || rig.at(leader).status().metrics().running_state.is_err()).await;
     let others = rig.others(&[leader]);
     rig.leader_of(&others).await;
     rig.converged(&others).await;
-    assert_eq!(value(&rig.at(behind).read_stale(&one_key("key"))).as_deref(), Some("new"));
+    assert_eq!(value(&rig.at(behind).reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -109,9 +110,11 @@ async fn a_follower_behind_the_purged_log_catches_up_by_snapshot() {
     let (rig, behind, _) = with_one_left_behind().await;
     rig.heal();
     let replica = rig.at(behind);
-    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
-        .await;
-    until("openraft knows of the snapshot", || replica.metrics().snapshot.is_some()).await;
+    until("it holds the new state", || {
+        value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
+    })
+    .await;
+    until("openraft knows of the snapshot", || replica.status().metrics().snapshot.is_some()).await;
     assert!(rig.filter(behind).seen(wire::SNAPSHOT_CHUNK).len() >= CHUNKS);
     assert_same_state(&rig).await;
     rig.write(&VOTERS, set("key", "newer")).await;
@@ -135,22 +138,24 @@ async fn interrupted_stream_keeps_old_state_until_a_retry_succeeds() {
         half_way || seen.service == wire::SNAPSHOT_END
     });
     let replica = rig.at(behind);
-    let before = replica.view(true);
+    let before = replica.status().view(true);
     rig.heal();
     let streams_started = || rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
     until("a stream broke off and another began", || {
         broken.load(Ordering::Relaxed) > 0 && streams_started() > 1
     })
     .await;
-    let after = replica.view(true);
+    let after = replica.status().view(true);
     assert_eq!(
         (after.applied, &after.digest, after.snapshot),
         (before.applied, &before.digest, before.snapshot)
     );
-    assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("old"));
+    assert_eq!(value(&replica.reads().read_stale(&one_key("key"))).as_deref(), Some("old"));
     rig.filter(behind).drop_if(|_| false);
-    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
-        .await;
+    until("it holds the new state", || {
+        value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
+    })
+    .await;
     assert_same_state(&rig).await;
 }
 
@@ -162,16 +167,16 @@ async fn pinned_snapshot_is_released_when_the_log_is_fully_purged() {
     rig.converged(&VOTERS).await;
     let leader = rig.leader().await;
     let (group, follower) = (rig.at(leader), rig.others(&[leader])[0]);
-    let covered = group.snapshot(Instant::now() + LONG).await.unwrap().unwrap();
-    group.outgoing.begin(follower, &rig.snapshots(leader).current(GROUP).unwrap());
-    assert_eq!(group.pinned_snapshot_index(0), Some(covered));
+    let covered = group.snapshots().take(Instant::now() + LONG).await.unwrap().unwrap();
+    group.snapshots.outgoing.begin(follower, &rig.snapshots(leader).current(GROUP).unwrap());
+    assert_eq!(group.snapshots().pinned_snapshot_index(0), Some(covered));
     rig.write(&VOTERS, set("key", 2)).await;
     rig.converged(&VOTERS).await;
-    let last = group.snapshot(Instant::now() + LONG).await.unwrap().unwrap();
-    group.raft.trigger().purge_log(last).await.unwrap();
-    let is_gone = || group.view(false).log_first.is_none_or(|first| first > covered + 1);
+    let last = group.snapshots().take(Instant::now() + LONG).await.unwrap().unwrap();
+    group.leadership.raft.trigger().purge_log(last).await.unwrap();
+    let is_gone = || group.status().view(false).log_first.is_none_or(|first| first > covered + 1);
     until("the log behind it is gone", is_gone).await;
-    assert_eq!(group.pinned_snapshot_index(0), None);
+    assert_eq!(group.snapshots().pinned_snapshot_index(0), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -182,7 +187,8 @@ async fn concurrent_snapshot_requests_cover_all_applied_entries() {
     for number in 0..20 {
         rig.write(&VOTERS, set(&format!("bulk-{number}"), bulk(number))).await;
         let (group, applied) = (group.clone(), group.leadership.progress.index());
-        requests.spawn(async move { (group.snapshot(Instant::now() + LONG).await.unwrap(), applied) });
+        requests
+            .spawn(async move { (group.snapshots().take(Instant::now() + LONG).await.unwrap(), applied) });
     }
     while let Some(covered) = requests.join_next().await {
         let (covered, applied) = covered.unwrap();
@@ -196,7 +202,7 @@ async fn slow_snapshot_reports_a_timeout() {
     for number in 0..2 * CHUNKS {
         rig.write(&VOTERS, set(&format!("bulk-{number}"), bulk(number))).await;
     }
-    let late = rig.at(rig.leader().await).snapshot(Instant::now()).await;
+    let late = rig.at(rig.leader().await).snapshots().take(Instant::now()).await;
     assert!(matches!(late, Err(ChangeError::TimedOut(_))), "{late:?}");
 }
 
@@ -208,17 +214,20 @@ async fn changes_since_snapshot_survive_a_restart() {
         rig.write(&VOTERS, set(&format!("covered-{number}"), "1")).await;
     }
     rig.converged(&VOTERS).await;
-    assert!(rig.at(node).changes_since_snapshot() >= 5);
-    rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
-    assert_eq!(rig.at(node).changes_since_snapshot(), 0);
+    assert!(rig.at(node).snapshots().changes_since_snapshot() >= 5);
+    rig.at(node).snapshots().take(Instant::now() + LONG).await.unwrap();
+    assert_eq!(rig.at(node).snapshots().changes_since_snapshot(), 0);
     for number in 0..3 {
         rig.write(&VOTERS, set(&format!("behind-{number}"), "1")).await;
     }
     rig.converged(&VOTERS).await;
-    assert_eq!(rig.at(node).changes_since_snapshot(), 3);
+    assert_eq!(rig.at(node).snapshots().changes_since_snapshot(), 3);
     rig.restart(node).await;
     rig.converged(&VOTERS).await;
-    assert_eq!((rig.at(node).changes_since_snapshot(), rig.at(node).key_count()), (3, 8));
+    assert_eq!(
+        (rig.at(node).snapshots().changes_since_snapshot(), rig.at(node).snapshots().key_count()),
+        (3, 8)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -226,14 +235,14 @@ async fn an_installed_snapshot_survives_a_restart() {
     let (mut rig, behind, _) = with_one_left_behind().await;
     rig.heal();
     until("it holds the new state", || {
-        value(&rig.at(behind).read_stale(&one_key("key"))).as_deref() == Some("new")
+        value(&rig.at(behind).reads().read_stale(&one_key("key"))).as_deref() == Some("new")
     })
     .await;
     rig.isolate(behind);
     rig.restart(behind).await;
     let replica = rig.at(behind);
     until("it holds the state again", || {
-        value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new")
+        value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
     })
     .await;
     rig.heal();
@@ -278,13 +287,19 @@ async fn a_follower_that_waits_for_a_snapshot_has_not_caught_up() {
     rig.heal();
     let replica = rig.at(behind);
     // Until it receives a newer commit index, the one from before the partition counts.
-    until("it learns that it lags", || replica.leader().is_some() && !replica.caught_up_within(LAG)).await;
-    until("the others have caught up", || ahead.iter().all(|&node| rig.at(node).caught_up_within(LAG))).await;
+    until("it learns that it lags", || {
+        replica.status().leader().is_some() && !replica.status().caught_up_within(LAG)
+    })
+    .await;
+    until("the others have caught up", || {
+        ahead.iter().all(|&node| rig.at(node).status().caught_up_within(LAG))
+    })
+    .await;
     pass(rig.lease()).await;
-    assert!(!replica.caught_up_within(LAG), "{:?}", replica.metrics());
+    assert!(!replica.status().caught_up_within(LAG), "{:?}", replica.status().metrics());
     rig.filter(behind).drop_if(|_| false);
-    until("it has caught up", || replica.caught_up_within(LAG)).await;
-    assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("new"));
+    until("it has caught up", || replica.status().caught_up_within(LAG)).await;
+    assert_eq!(value(&replica.reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
 }
 
 /// A snapshot that it is still building must not become current under the next instance.

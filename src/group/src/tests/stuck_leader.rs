@@ -1,16 +1,16 @@
 //! Tests of leaders that send heartbeats but make no progress. The tests run the periodic check themselves.
 
-use quorate_net::transport::Connectivity;
 use std::sync::mpsc;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
+use quorate_net::transport::Connectivity;
 use quorate_wal::{EntryId, LogEntry, OnDurable};
 use tokio::sync::oneshot;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::election::stall::ProgressMonitor;
+use crate::leader_progress::ProgressMonitor;
 use crate::limits::CHECKS_WITHOUT_PROGRESS_MAX;
 use crate::settings;
 
@@ -71,7 +71,7 @@ async fn idle_leader_does_not_step_down() {
     let (rig, leader) = start().await;
     let group = rig.at(leader);
     // The followers alone may have committed the last entry.
-    let written = || group.raft.watch_log_progress().get().and_then(|point| point.last_log_id);
+    let written = || group.leadership.raft.watch_log_progress().get().and_then(|point| point.last_log_id);
     until("the leader has written its log", || written() >= group.leadership.progress.last()).await;
     let mut monitor = ProgressMonitor::default();
     for _ in 0..2 * CHECKS_WITHOUT_PROGRESS_MAX {

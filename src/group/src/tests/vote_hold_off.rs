@@ -11,12 +11,11 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::replication::wire;
-use crate::settings;
+use crate::{settings, wire};
 
 /// Returns a vote request with a newer term than any node, and the longest log.
 async fn vote_request(rig: &TestGroup, candidate: NodeId, terms_ahead: u64) -> VoteRequest<TypeConfig> {
-    let metrics = rig.others(&[]).into_iter().map(|node| rig.at(node).metrics());
+    let metrics = rig.others(&[]).into_iter().map(|node| rig.at(node).status().metrics());
     let newest = metrics.max_by_key(|metrics| metrics.current_term).unwrap();
     let mut last = None;
     for node in rig.others(&[]) {
@@ -73,7 +72,7 @@ async fn a_restarted_voter_grants_no_vote_for_one_lease() {
 async fn a_vote_for_a_leadership_transfer_is_granted_at_once() {
     let (rig, voter, candidate, restarted_at) = restarted_alone().await;
     let mut request = vote_request(&rig, candidate, 1).await;
-    request.leadership_transfer_from = Some(rig.at(voter).metrics().vote);
+    request.leadership_transfer_from = Some(rig.at(voter).status().metrics().vote);
     let response = request_vote(&rig, voter, wire::VOTE, &request).await;
     let after = restarted_at.elapsed();
     assert!(response.vote_granted, "{response:?}");
@@ -118,9 +117,9 @@ async fn a_restarted_voter_remembers_its_vote() {
     })
     .await;
     rig.cut(voter, rival);
-    let voted = rig.at(voter).metrics().vote;
+    let voted = rig.at(voter).status().metrics().vote;
     let restarted_at = rig.restart(voter).await;
-    until("it knows its vote again", || rig.at(voter).metrics().vote >= voted).await;
+    until("it knows its vote again", || rig.at(voter).status().metrics().vote >= voted).await;
     tokio::time::sleep_until(restarted_at + rig.lease()).await;
     rig.join(voter, rival);
     let older = Vote::new(later.vote.leader_id.term - 1, rival);

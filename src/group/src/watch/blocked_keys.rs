@@ -257,7 +257,7 @@ impl Group {
             if !self.leads() {
                 return blocked.wake_all();
             }
-            if !blocked.wake_ready(&self.map.read()) {
+            if !blocked.wake_ready(&self.map().read()) {
                 return;
             }
         }

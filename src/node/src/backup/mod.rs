@@ -20,15 +20,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-pub(crate) use checkpoint::CheckpointInfo;
 use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::replication::wire;
-use quorate_group::{LeadershipProof, ReadIndexError};
+use quorate_group::{LeadershipProof, ReadIndexError, wire};
 use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
 use quorate_state::map::Position;
 use quorate_util::clock::wall_ms;
@@ -47,8 +45,9 @@ use crate::routing::Requests;
 use crate::routing::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, json};
-use crate::storage::FrozenViews;
-use crate::storage::{Storage, random_id};
+use crate::storage::{FrozenViews, Storage, random_id};
+
+pub(crate) use checkpoint::CheckpointInfo;
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
 /// load.
@@ -232,13 +231,17 @@ impl Backups {
         base_versions: Vec<SavedSlots>,
     ) -> Result<CheckpointInfo> {
         let replica = self.storage.replica(group)?;
-        replica.confirm(LeadershipProof::Quorum).await.map_err(|error| not_leader_error(group, error))?;
+        replica
+            .reads()
+            .confirm(LeadershipProof::Quorum)
+            .await
+            .map_err(|error| not_leader_error(group, error))?;
         let map = replica.map().read().frozen_view();
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
         // backed up.
         if self.metadata.get().is_none_or(|metadata| metadata.defers_syncs()) {
-            replica.tick().await.map_err(|error| not_leader_error(group, error))?;
+            replica.reads().tick().await.map_err(|error| not_leader_error(group, error))?;
         }
         let view = CheckpointInfo {
             node: self.storage.id,
@@ -246,7 +249,9 @@ impl Backups {
             version: map.version(),
             keys: map.stats().keys,
         };
-        self.storage.views.insert(id, checkpoint::view(group, map, replica.hot_keys(), base_versions))?;
+        self.storage
+            .views
+            .insert(id, checkpoint::view(group, map, replica.quotas().hot_keys(), base_versions))?;
         Ok(view)
     }
 
@@ -254,7 +259,11 @@ impl Backups {
     /// committed none since `version`.
     pub(crate) async fn is_settled_since(&self, group: GroupId, version: u64) -> Result<bool> {
         let replica = self.storage.replica(group)?;
-        replica.confirm(LeadershipProof::Quorum).await.map_err(|error| not_leader_error(group, error))?;
+        replica
+            .reads()
+            .confirm(LeadershipProof::Quorum)
+            .await
+            .map_err(|error| not_leader_error(group, error))?;
         let map = replica.map().read();
         Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
     }

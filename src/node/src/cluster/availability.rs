@@ -46,7 +46,8 @@ impl Availability {
     }
 
     fn serves_a_local_group(&self) -> bool {
-        self.requests.metadata().is_some() && self.storage.data_groups().any(|group| group.is_available())
+        self.requests.metadata().is_some()
+            && self.storage.data_groups().any(|group| group.status().is_available())
     }
 
     /// Returns whether another node responds that it leads a data group, and can commit.

@@ -41,10 +41,10 @@ impl LeaderDiscovery {
     pub(super) fn led_groups(&self) -> Vec<LedGroup> {
         let leading = self.storage.replicas.all().into_iter().filter(|replica| replica.leads());
         let led = leading.filter_map(|replica| {
-            let (term, _) = replica.leadership_seen()?;
-            let (group, bytes) = (replica.id(), replica.memory_bytes());
+            let (term, _) = replica.status().leadership_seen()?;
+            let (group, bytes) = (replica.id(), replica.quotas().memory_bytes());
             let operations = self.loads.in_last_period(group);
-            let (voters, lacks_quorum) = (replica.voters(), !replica.is_available());
+            let (voters, lacks_quorum) = (replica.status().voters(), !replica.status().is_available());
             Some(LedGroup { group, term, operations, bytes, voters, lacks_quorum })
         });
         led.collect()

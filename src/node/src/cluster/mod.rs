@@ -244,11 +244,11 @@ impl Cluster {
             AdminRequest::Node => json_response(&self.status.own_view()),
             AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
             AdminRequest::Reads { group, report } => {
-                self.storage.replica(group)?.record_remote_reads(report);
+                self.storage.replica(group)?.quotas().record_remote_reads(report);
                 json_response(&())
             }
             AdminRequest::Frequencies { group, chunk } => {
-                json_response(&self.storage.replica(group)?.merge_frequencies(&chunk))
+                json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
             }
             AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait } => {
                 self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms], wait).await;
@@ -281,7 +281,7 @@ impl Cluster {
             }
             AdminRequest::Led => json_response(&self.leaders.led_groups()),
             AdminRequest::Group { group, digest } => {
-                json_response(&self.storage.replica(group)?.view(digest))
+                json_response(&self.storage.replica(group)?.status().view(digest))
             }
             AdminRequest::GroupAtLeader { group } => {
                 json_response(&self.status.group_view(group, false).await?)
@@ -303,20 +303,21 @@ impl Cluster {
             }
             AdminRequest::Transfer { group, to, timeout_ms } => {
                 self.monitor.check_transferee(group, to).await?;
-                let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;
+                let moved =
+                    self.storage.replica(group)?.members().transfer_to(to, deadline(timeout_ms)).await;
                 json_response(&moved.map_err(|error| change_error(group, error))?)
             }
             AdminRequest::Snapshot { group, timeout_ms } => {
                 let replica = self.storage.replica(group)?;
                 let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
-                let taken = replica.snapshot(deadline(timeout_ms)).await;
+                let taken = replica.snapshots().take(deadline(timeout_ms)).await;
                 let last = taken.map_err(|error| change_error(group, error))?;
                 self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
                 json_response(&last)
             }
             AdminRequest::RemoveNode { node } => json_response(&self.membership.remove_node(node).await?),
             AdminRequest::Excludes { group, node } => {
-                let excludes = self.storage.replica(group)?.excludes(node).await;
+                let excludes = self.storage.replica(group)?.members().excludes(node).await;
                 json_response(&excludes.map_err(|error| change_error(group, error))?)
             }
             AdminRequest::Retire { group } => {

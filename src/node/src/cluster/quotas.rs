@@ -53,7 +53,7 @@ impl Quotas {
             let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();
             let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
                 // Under constant writes a group never finishes evicting, and must not block the others.
-                let _ = timeout(RECONCILE_INTERVAL, group.enforce_quotas(quotas)).await;
+                let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(quotas)).await;
                 this.report_reads(&group).await;
             });
             let enforcements: Vec<_> = enforcements.collect();
@@ -73,7 +73,7 @@ impl Quotas {
     pub(crate) async fn remove_invalidated(self: Arc<Self>) {
         loop {
             let groups: Vec<_> = self.storage.data_groups().collect();
-            join_all(groups.iter().map(|group| group.remove_invalidated())).await;
+            join_all(groups.iter().map(|group| group.quotas().remove_invalidated())).await;
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }
@@ -81,7 +81,7 @@ impl Quotas {
     /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
     /// do not count as idle.
     async fn report_reads(&self, group: &Arc<Group>) {
-        let report = group.evict_idle().await;
+        let report = group.quotas().evict_idle().await;
         if report.is_empty() {
             return;
         }
@@ -90,12 +90,12 @@ impl Quotas {
         // Spawned because a metadata change cancels the current round, which must not lose the report.
         tokio::spawn(async move {
             let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
-            let is_delivered = match group.leader() {
+            let is_delivered = match group.status().leader() {
                 Some(leader) => admin.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
                 None => false,
             };
             if !is_delivered {
-                group.record_report_lost(&report);
+                group.quotas().record_report_lost(&report);
             }
         });
     }
@@ -105,7 +105,8 @@ impl Quotas {
     async fn exchange_frequencies(&self, groups: &[Arc<Group>], iteration: usize) {
         let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
         let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
-        let (Some(chunk), Some(leader)) = (group.frequency_chunk(iteration / followed.len()), group.leader())
+        let (Some(chunk), Some(leader)) =
+            (group.quotas().frequency_chunk(iteration / followed.len()), group.status().leader())
         else {
             return;
         };
@@ -114,7 +115,7 @@ impl Quotas {
         if let Ok(Some(merged)) =
             self.admin.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
         {
-            group.merge_frequencies(&merged);
+            group.quotas().merge_frequencies(&merged);
         }
     }
 }
@@ -148,7 +149,7 @@ impl<'a> Shares<'a> {
         let mut all: Vec<_> =
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
         let usage: Vec<_> =
-            all.iter().map(|(group, quotas)| (quotas.bytes_max, group.memory_bytes())).collect();
+            all.iter().map(|(group, quotas)| (quotas.bytes_max, group.quotas().memory_bytes())).collect();
         for ((_, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage)) {
             quotas.bytes_max = bytes_max;
         }

@@ -136,7 +136,7 @@ impl Reconciler {
     async fn reconcile_meta_membership(&self, meta: &Arc<Group>, metadata: &ClusterMetadata) {
         // Excludes concurrent membership changes, such as an admin operation on group 0.
         let Some(_changing) = self.membership.try_lock(META_GROUP) else { return };
-        let summary = meta.summary();
+        let summary = meta.status().summary();
         let voters: BTreeSet<NodeId> = summary.voters.into_iter().collect();
         let learners: BTreeSet<NodeId> = summary.learners.into_iter().collect();
         let known = |node: &NodeId| voters.contains(node) || learners.contains(node);
@@ -145,7 +145,7 @@ impl Reconciler {
         }
         let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
         if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
-            let added = timeout(ADMIN_RPC_TIMEOUT, meta.add_learner(node)).await;
+            let added = timeout(ADMIN_RPC_TIMEOUT, meta.members().add_learner(node)).await;
             tracing::info!(node, ?added, "node added to the meta group");
             // After a failure, wait for the next round instead of retrying immediately.
             if matches!(added, Ok(Ok(()))) {
@@ -153,7 +153,7 @@ impl Reconciler {
             }
             return;
         }
-        let close = |node: &NodeId| meta.lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
+        let close = |node: &NodeId| meta.status().lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
         let caught_up = learners.into_iter().filter(close).collect();
         let nodes = self.rebalancer.placed_nodes(metadata, |_| true);
         self.change_meta_voters(
@@ -178,8 +178,8 @@ impl Reconciler {
         }
         let Some((change, reason)) = placed.next_change() else { return };
         let changed = match change {
-            VoteChange::Promote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.promote(node)).await,
-            VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.demote(node)).await,
+            VoteChange::Promote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().promote(node)).await,
+            VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().demote(node)).await,
         };
         tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
         // Replacing a voter takes two changes, and the group tolerates no failure between them.
@@ -192,14 +192,15 @@ impl Reconciler {
     async fn remove_from_meta_group(&self, meta: &Arc<Group>, gone: NodeId, votes: bool) {
         if gone == self.storage.id {
             // This node is the one being removed: transfer leadership so the next leader does it.
-            meta.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.admin.nodes_with_free_space().await)
+            meta.members()
+                .transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.admin.nodes_with_free_space().await)
                 .await;
             return;
         }
         let removed = if votes {
-            timeout(ADMIN_RPC_TIMEOUT, meta.remove_voter(gone)).await
+            timeout(ADMIN_RPC_TIMEOUT, meta.members().remove_voter(gone)).await
         } else {
-            timeout(ADMIN_RPC_TIMEOUT, meta.remove_learner(gone)).await
+            timeout(ADMIN_RPC_TIMEOUT, meta.members().remove_learner(gone)).await
         };
         tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
         self.admin.notify_removed(gone, META_GROUP).await;

@@ -36,7 +36,7 @@ impl NodeMonitor {
     pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
         loop {
             let led = self.storage.data_groups().filter(|group| group.leads());
-            let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.voters()).collect();
+            let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.status().voters()).collect();
             voters.remove(&self.storage.id);
             let requests = voters.into_iter().map(async |node| {
                 let view: Result<NodeView> =
@@ -74,9 +74,9 @@ impl NodeMonitor {
         if !self.requests.others_have_free_space(group) {
             return;
         }
-        let Some(transferee) = group.best_transferee(nodes) else { return };
+        let Some(transferee) = group.members().best_transferee(nodes) else { return };
         self.storage.disk.count_attempt(group.id());
-        match group.transfer_to(transferee, Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT).await {
+        match group.members().transfer_to(transferee, Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT).await {
             Ok(()) => tracing::info!(
                 group = group.id(),
                 transferee,
@@ -90,7 +90,7 @@ impl NodeMonitor {
 
     /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
     pub(super) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
-        if self.stays_impaired(transferee, &self.storage.replica(group)?.voters()).await {
+        if self.stays_impaired(transferee, &self.storage.replica(group)?.status().voters()).await {
             let detail = format!(
                 "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
                  names its broken or slow links"

@@ -61,7 +61,7 @@ impl Status {
             diverged: self.storage.replicas.diverged().into_keys().collect(),
             leaderless: groups
                 .iter()
-                .filter(|group| group.leader().is_none())
+                .filter(|group| group.status().leader().is_none())
                 .map(|group| group.id())
                 .collect(),
             impaired_links: self.impaired_links(),
@@ -99,7 +99,7 @@ impl Status {
         self.metadata
             .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
-            && self.storage.data_groups().any(|group| group.can_evict())
+            && self.storage.data_groups().any(|group| group.quotas().can_evict())
     }
 
     /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.
@@ -140,7 +140,7 @@ impl Status {
             return view;
         }
         match self.storage.replicas.get(group) {
-            Some(own) => own.view(false),
+            Some(own) => own.status().view(false),
             None => view_from_metadata(metadata, group, self.storage.id),
         }
     }
@@ -154,7 +154,7 @@ impl Status {
             .await;
         let mut view = match (led, self.storage.replicas.get(group)) {
             (Ok(view), _) => return Ok(view),
-            (Err(_), Some(own)) => own.view(digest),
+            (Err(_), Some(own)) => own.status().view(digest),
             (Err(_), None) => {
                 let any = self
                     .admin
@@ -202,7 +202,8 @@ impl Status {
             self.storage.bootstrap_wait.lock().is_some()
         } else {
             let (missing, nodes) = (self.storage.unreachable_peers().len(), self.storage.peers().len() + 1);
-            let is_leaderless = || self.storage.replicas.all().iter().any(|group| group.leader().is_none());
+            let is_leaderless =
+                || self.storage.replicas.all().iter().any(|group| group.status().leader().is_none());
             missing > 0 && (2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless())
         };
         is_waiting.then(|| self.storage.describe_wait())
@@ -219,12 +220,12 @@ impl Status {
                 if failing.is_empty() { "all groups".to_owned() } else { format!("not {failing:?}") };
             check(name, failing.is_empty(), detail)
         };
-        let mut leaders = check_groups("leaders", &|group| group.leader().is_some());
+        let mut leaders = check_groups("leaders", &|group| group.status().leader().is_some());
         if leaders.ok && self.availability.is_unavailable() {
             leaders =
                 check("leaders", false, "no leader of a data group is reachable and can commit".to_owned());
         }
-        let caught_up = check_groups("caught-up", &|group| group.caught_up_within(CAUGHT_UP_LAG));
+        let caught_up = check_groups("caught-up", &|group| group.status().caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
         let has_joined = self.metadata.get().is_some();
@@ -280,9 +281,9 @@ impl Status {
     pub(super) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {
-            return Err(change_error(group, ChangeError::NotLeader(replica.leader())));
+            return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
         }
-        Ok(replica.view(digest))
+        Ok(replica.status().view(digest))
     }
 
     /// Returns the state of one group as its leader sees it or, with `local`, as this node's own replica
@@ -290,7 +291,7 @@ impl Status {
     pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
         self.metadata.check_group(group).map_err(Error::without_outcome)?;
         if local {
-            return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.view(digest));
+            return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.status().view(digest));
         }
         self.group_view(group, digest).await
     }
@@ -336,7 +337,7 @@ impl Status {
         metadata: &ClusterMetadata,
         group: GroupId,
     ) -> (Option<NodeId>, Vec<NodeId>) {
-        let own = self.storage.replicas.get(group).map(|replica| replica.summary());
+        let own = self.storage.replicas.get(group).map(|replica| replica.status().summary());
         let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
         if own.is_none() {
             self.requests.request_leader_refresh();

@@ -325,13 +325,13 @@ impl Bootstrap {
     async fn initialize_group(&self, replica: &Group, rank: usize, voters: BTreeSet<NodeId>) {
         let delay = Duration::from_millis(self.storage.config.election_max * 4);
         tokio::time::sleep(delay * rank as u32).await;
-        if replica.is_pristine().await
-            && let Err(error) = replica.initialize(&voters).await
+        if replica.status().is_pristine().await
+            && let Err(error) = replica.members().initialize(&voters).await
         {
             tracing::error!(group = replica.id(), error, "group not initialized");
         }
         tokio::time::sleep(delay * (rank + 1) as u32).await;
-        if replica.is_empty()
+        if replica.status().is_empty()
             && let Err(error) = self.storage.replicas.force_initialize(replica.id(), &voters).await
         {
             tracing::error!(group = replica.id(), "failed to initialize the group: {error:#}");

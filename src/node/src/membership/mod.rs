@@ -135,20 +135,20 @@ impl Membership {
     ) -> Result<Operation> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {
-            return Err(change_error(group, ChangeError::NotLeader(replica.leader())));
+            return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
         }
         if let GroupChange::RemoveVoter(node) = change {
-            replica.may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
+            replica.members().may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
             if node == self.storage.id {
                 // The next leader executes the removal. This error makes the caller retry there.
                 let transferees = self.admin.nodes_with_free_space().await;
-                if replica.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await {
+                if replica.members().transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await {
                     return Err(change_error(group, ChangeError::NotLeader(None)));
                 }
             }
         }
         if let GroupChange::RemoveLearner(node) = change {
-            replica.may_remove_learner(node).map_err(|error| change_error(group, error))?;
+            replica.members().may_remove_learner(node).map_err(|error| change_error(group, error))?;
         }
         let Some(lock) = self.changing.try_lock(group) else {
             return Err(change_error(group, ChangeError::InProgress));
@@ -186,24 +186,27 @@ impl Membership {
     async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
         let node = change.node();
         // A group can be as large as the node's memory, and its snapshot is throttled.
-        let transfer = Duration::from_secs(replica.memory_bytes() / self.storage.config.snapshot_rate);
+        let transfer =
+            Duration::from_secs(replica.quotas().memory_bytes() / self.storage.config.snapshot_rate);
         let catch_up = async {
-            timeout(CATCH_UP_TIMEOUT + transfer, replica.add_learner(node)).await.unwrap_or_else(|_| {
-                Err(ChangeError::TimedOut(format!(
-                    "node {node} did not catch up with the leader's Raft log in \
+            timeout(CATCH_UP_TIMEOUT + transfer, replica.members().add_learner(node)).await.unwrap_or_else(
+                |_| {
+                    Err(ChangeError::TimedOut(format!(
+                        "node {node} did not catch up with the leader's Raft log in \
                     time"
-                )))
-            })
+                    )))
+                },
+            )
         };
         match change {
-            GroupChange::AddVoter(_) if replica.voters().contains(&node) => {}
+            GroupChange::AddVoter(_) if replica.status().voters().contains(&node) => {}
             GroupChange::AddVoter(_) => {
                 catch_up.await?;
-                replica.promote(node).await?;
+                replica.members().promote(node).await?;
             }
             GroupChange::AddLearner(_) => catch_up.await?,
-            GroupChange::RemoveVoter(_) => replica.remove_voter(node).await?,
-            GroupChange::RemoveLearner(_) => replica.remove_learner(node).await?,
+            GroupChange::RemoveVoter(_) => replica.members().remove_voter(node).await?,
+            GroupChange::RemoveLearner(_) => replica.members().remove_learner(node).await?,
         }
         self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
@@ -244,7 +247,7 @@ impl Membership {
         // Read the metadata before confirming leadership. The membership is then at least as new as the
         // metadata, so the compare-and-set cannot undo a later change.
         let (mut metadata, version) = self.metadata.read().await?;
-        let confirmed = group.confirm(LeadershipProof::Quorum).await;
+        let confirmed = group.reads().confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         if let Some(replicas) = corrected(&metadata, group) {
             metadata.groups.insert(group.id(), replicas);
@@ -404,9 +407,9 @@ impl Membership {
 /// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
 /// are left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
-    let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.voters());
+    let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.status().voters());
     if *named != replicas {
-        replicas.extend(group.summary().learners.into_iter().filter(|node| named.contains(node)));
+        replicas.extend(group.status().summary().learners.into_iter().filter(|node| named.contains(node)));
     }
     (*named != replicas).then_some(replicas)
 }

@@ -46,7 +46,9 @@ impl ReplicaGc {
     /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
     /// deletions.
     pub(crate) async fn retire_leftovers(&self) {
-        let is_orphaned = |group: &Arc<Group>| group.leader().is_none() || group.is_member() == Some(false);
+        let is_orphaned = |group: &Arc<Group>| {
+            group.status().leader().is_none() || group.status().is_member() == Some(false)
+        };
         for group in self.storage.replicas.all() {
             let since = self.leaderless_since(group.id(), is_orphaned(&group));
             if since.is_some_and(|since| since.elapsed() > ORPHAN_CHECK_AFTER) {

@@ -165,7 +165,7 @@ impl MetadataStore {
                 tokio::time::sleep(META_POLL).await;
                 continue;
             };
-            let mut found = meta.read_stale(&query_keys([key(), tokens_key()])).into_lookups();
+            let mut found = meta.reads().read_stale(&query_keys([key(), tokens_key()])).into_lookups();
             let (metadata, tokens) = (found.next(), found.next());
             on_tokens(tokens);
             if let Some(Lookup::Hit(entry)) = metadata

@@ -42,7 +42,7 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     scrape.gauge("quorate_group_session_bytes", help).by("group", stored);
 
     let views: Vec<(GroupId, GroupView)> =
-        groups.iter().map(|group| (group.id(), group.view(false))).collect();
+        groups.iter().map(|group| (group.id(), group.status().view(false))).collect();
     let mut gauge = |name, help, value: fn(&GroupView) -> Option<u64>| {
         let values = views.iter().map(|(group, view)| (group, value(view).unwrap_or(0)));
         scrape.gauge(name, help).by("group", values);
@@ -71,7 +71,7 @@ fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
     scrape.gauge("quorate_expired_pending_bytes", help).by("group", of(|stats| stats.expired_pending_bytes));
     scrape.counter("quorate_expired_total", "Keys expired.").by("group", of(|stats| stats.expired_total));
     scrape.counter("quorate_evicted_total", "Keys evicted.").by("group", of(|stats| stats.evicted_total));
-    let lags = groups.iter().map(|group| (group.id(), group.expiry_lag()));
+    let lags = groups.iter().map(|group| (group.id(), group.status().expiry_lag()));
     let help = "Maximum current expiry delay: how far group time lags while a key is due to expire.";
     scrape.gauge("quorate_group_expiry_lag_seconds", help).by("group", lags);
 }
@@ -79,7 +79,7 @@ fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
 /// Reports the progress of the replicas of groups led here. Only a leader knows it.
 fn replication(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let led: Vec<(GroupId, ReplicationStatus)> =
-        groups.iter().filter_map(|group| Some((group.id(), group.replication_status()?))).collect();
+        groups.iter().filter_map(|group| Some((group.id(), group.status().replication_status()?))).collect();
     let voters = led.iter().map(|(group, status)| (group, status.voters));
     scrape.gauge("quorate_group_voters", "Number of voters, reported by the leader.").by("group", voters);
     let healthy = led.iter().map(|(group, status)| (group, status.healthy));

@@ -156,8 +156,8 @@ impl Migration {
         for (&group, _) in new.filter(|(_, nodes)| **nodes == alone) {
             let initialized = async {
                 let replica = self.storage.replicas.open(group).await?;
-                if replica.is_pristine().await {
-                    replica.initialize(&alone).await.map_err(|error| anyhow::anyhow!("{error}"))?;
+                if replica.status().is_pristine().await {
+                    replica.members().initialize(&alone).await.map_err(|error| anyhow::anyhow!("{error}"))?;
                     tracing::info!(group, "group created");
                 }
                 anyhow::Ok(())

@@ -217,7 +217,7 @@ impl<'a> Destination<'a> {
             sent: SentCollections::new(requests.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
-        let confirmed = followed.replica().confirm(LeadershipProof::Quorum).await;
+        let confirmed = followed.replica().reads().confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         let begins = Some(followed.slots().clone());
         let begin = Command::CopySlots(CopySlots { id, start: begins, keys: Vec::new() });
@@ -452,7 +452,7 @@ async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Re
                 sleep(ROUTE_PAUSE).await;
                 // Pipelines can keep a busy key locked without a gap. A latch holds back the next transaction.
                 let keys = replica.map().read().txns().locked_keys_in(followed.slots());
-                let latched = timeout_at(deadline, replica.latch(random::bits64(), &keys)).await;
+                let latched = timeout_at(deadline, replica.latches().acquire(random::bits64(), &keys)).await;
                 latch = latched.ok().and_then(|ticket| ticket.ok());
             }
             Some(Reply::Rejected(rejection)) => return Err(refused(replica.id(), &rejection)),

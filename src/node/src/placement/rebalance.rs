@@ -467,7 +467,7 @@ impl Rebalancer {
 
     /// Returns the meta group as it will be once the learners that are up have caught up.
     fn meta_group(&self, placement: &Placement) -> Result<MetaGroup> {
-        let summary = self.storage.replica(META_GROUP)?.summary();
+        let summary = self.storage.replica(META_GROUP)?.status().summary();
         Ok(MetaGroup {
             nodes: placement.nodes.clone(),
             replication_factor: placement.replication_factor,

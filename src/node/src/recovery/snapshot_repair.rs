@@ -10,8 +10,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_group::replication::wire;
-use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver};
+use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
 use quorate_net::transport::{CallOrigin, Lane, Responder, Service};
 
 use crate::limits::{REPAIR_RETRY, REPAIR_TIMEOUT};
@@ -126,7 +125,7 @@ impl Storage {
         tokio::spawn(async move {
             let sent: Forwarded<u64> = match storage.replica(group) {
                 Ok(replica) => {
-                    let sent = replica.send_snapshot(storage.replicas.deps(), from.node, at_least).await;
+                    let sent = replica.snapshots().send(storage.replicas.deps(), from.node, at_least).await;
                     let refused = |error| Error::not_applied(ErrorKind::Conflict, format!("{error:#}"));
                     sent.map_err(|error| Declined::Error(refused(error)))
                 }

@@ -63,7 +63,7 @@ impl Requests {
     /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
     pub(super) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
         if !replica.leads() {
-            return Err(Declined::NotLeader(replica.leader().filter(|&leader| leader != self.id)));
+            return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));
         }
         self.check_log(replica.id())
     }
@@ -80,16 +80,16 @@ impl Requests {
     /// Rejects commands that need more memory if the node is at its memory limit and nothing can be evicted.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
-        if replica.take_growth(MEMORY_REMEASURE_BYTES) {
+        if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
             self.storage.measure_memory();
         }
         let (used, limit) = (self.storage.memory_bytes(), self.config.memory_max);
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
-        let may_overflow = used > limit / 2 && used < limit && !replica.can_evict();
+        let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
         let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
         if let Some(bytes) = Stage::declared_bytes(&batch.commands).or_else(copied) {
-            let available = if replica.can_evict() { limit } else { limit.saturating_sub(used) };
-            if bytes > available && replica.has_quotas() {
+            let available = if replica.quotas().can_evict() { limit } else { limit.saturating_sub(used) };
+            if bytes > available && replica.quotas().are_known() {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into the memory of node {}, which uses {used} of \
                      {limit} bytes; {MEMORY_REMEDIES}",
@@ -100,7 +100,7 @@ impl Requests {
                 ));
             }
         }
-        if used < limit || replica.can_evict() {
+        if used < limit || replica.quotas().can_evict() {
             return Ok(());
         }
         let allowed =
@@ -112,7 +112,7 @@ impl Requests {
         if commands.is_ok_and(|commands| commands.iter().all(is_allowed)) {
             return Ok(());
         }
-        if !replica.has_quotas() {
+        if !replica.quotas().are_known() {
             // The eviction policy is not known yet. Make the router retry shortly.
             return Err(Declined::NotLeader(None));
         }
@@ -155,7 +155,7 @@ impl Requests {
         if self.full_peers.0.lock().is_empty() {
             return Ok(());
         }
-        let voters = replica.voters();
+        let voters = replica.status().voters();
         if is_majority(self.full_peers.with_free_space(&voters), &voters) {
             return Ok(());
         }
@@ -174,7 +174,7 @@ impl Requests {
     /// Returns whether the other voters with free disk space form a majority, so that a leadership transfer
     /// would let writes resume.
     pub(crate) fn others_have_free_space(&self, replica: &Group) -> bool {
-        let voters = replica.voters();
+        let voters = replica.status().voters();
         let others = voters.iter().copied().filter(|&node| node != self.id).collect();
         is_majority(self.full_peers.with_free_space(&others), &voters)
     }

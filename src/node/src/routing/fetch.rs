@@ -9,11 +9,11 @@ use quorate_base::codec::{Decoder, put_option};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::replication::wire;
-use quorate_group::{GroupQuery, LeadershipProof};
+use quorate_group::{GroupQuery, LeadershipProof, wire};
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter};
 use quorate_state::command::Content;
-use quorate_state::map::{self, Entry, Lookup, ValuePart};
+use quorate_state::map;
+use quorate_state::map::{Entry, Lookup, ValuePart};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -165,9 +165,11 @@ impl Requests {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_leading(&replica)?;
         let query = GroupQuery::Keys(vec![(key.clone(), ValuePart::Full)]);
-        let Ok(Ok(found)) =
-            timeout(self.with_round_trips(READ_ATTEMPT_MAX), replica.read(&query, LeadershipProof::Quorum))
-                .await
+        let Ok(Ok(found)) = timeout(
+            self.with_round_trips(READ_ATTEMPT_MAX),
+            replica.reads().read(&query, LeadershipProof::Quorum),
+        )
+        .await
         else {
             return Err(Declined::NotLeader(None));
         };

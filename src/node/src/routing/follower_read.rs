@@ -19,8 +19,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::limits::READS_QUEUED_MAX;
-use quorate_group::replication::wire;
-use quorate_group::{Group, ReadIndex, ReadIndexRequest};
+use quorate_group::{Group, ReadIndex, ReadIndexRequest, wire};
 use quorate_net::transport::Transport;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
@@ -98,7 +97,7 @@ async fn run_rounds(transport: Transport, leader: NodeId, mut queue: mpsc::Recei
         });
         for (reads, read_index) in round.into_values().zip(read_indexes) {
             let Some(read_index) = read_index else { continue };
-            reads[0].replica.learn_commit(&read_index);
+            reads[0].replica.reads().learn_commit(&read_index);
             for read in reads {
                 // The receiver is gone if the read was cancelled.
                 let _ = read.reply.send(read_index);
@@ -118,7 +117,7 @@ async fn request_read_indexes(
     }
     let mut requests = Vec::with_capacity(round.len());
     for reads in round.values() {
-        requests.push(reads[0].replica.read_index_request(leader, reads[0].is_lease));
+        requests.push(reads[0].replica.reads().read_index_request(leader, reads[0].is_lease));
     }
     let requests = join_all(requests).await;
     let requests: Vec<(GroupId, ReadIndexRequest)> =
@@ -140,7 +139,7 @@ impl Requests {
         for (group, request) in requests.into_iter().take(2 * GROUPS_MAX as usize) {
             responses.push(async move {
                 let replica = self.local_leader(group)?;
-                replica.serve_read_index(&request).await
+                replica.reads().serve_read_index(&request).await
             });
         }
         join_all(responses).await
@@ -157,7 +156,10 @@ impl Requests {
         let now_ms = self.confirm_follower(&replica, read.consistency, deadline).await?;
         // All reads that share a read index resume here at the same time.
         wait_for_evictions().await;
-        Some(GroupResponse { reading: replica.read_as_follower(&read.query, now_ms)?, staleness_ms: None })
+        Some(GroupResponse {
+            reading: replica.reads().read_as_follower(&read.query, now_ms)?,
+            staleness_ms: None,
+        })
     }
 
     /// Waits until a follower replica contains every write acknowledged before the call. Returns the time that the
@@ -168,15 +170,15 @@ impl Requests {
         consistency: Consistency,
         deadline: Instant,
     ) -> Option<u64> {
-        let leader = replica.last_leader().filter(|&leader| leader != self.id)?;
-        if replica.is_lagging() || self.check_log(replica.id()).is_err() {
+        let leader = replica.status().last_leader().filter(|&leader| leader != self.id)?;
+        if replica.reads().is_lagging() || self.check_log(replica.id()).is_err() {
             return None;
         }
         let started = Instant::now();
         let is_lease = consistency == Consistency::Lease;
         let confirmed = async {
             let read_index = self.read_indexes.read_index(replica, leader, is_lease).await?;
-            replica.await_read_index(&read_index).await.then_some(read_index)
+            replica.reads().await_read_index(&read_index).await.then_some(read_index)
         };
         let read_index =
             timeout_at(deadline.min(started + self.with_round_trips(READ_ATTEMPT_MAX)), confirmed)

@@ -8,8 +8,7 @@ use quorate_base::codec::put_value;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::error::Result;
-use quorate_group::replication::wire;
-use quorate_group::{Group, LatchId, LatchTicket};
+use quorate_group::{Group, LatchId, LatchTicket, wire};
 use quorate_net::transport::{Lane, Responder, Transport};
 use quorate_state::command::{Command, Txn};
 use quorate_util::random;
@@ -135,7 +134,7 @@ impl Requests {
         self.admit_leading(&replica)?;
         tokio::select! {
             biased;
-            ticket = replica.latch(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
+            ticket = replica.latches().acquire(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
             () = self.latch_expired(&replica, holder, wait_deadline(deadline)) => {
                 self.admit_leading(&replica)?;
                 Err(Declined::Error(contention_timeout().group(group)))
@@ -151,7 +150,7 @@ impl Requests {
             return respond(Err(Declined::NotLeader(None)));
         };
         if keys.is_empty() {
-            replica.release_latch(id);
+            replica.latches().release(id);
             return respond(Ok(()));
         }
         let deadline = rpc::server::deadline(timeout_ms);

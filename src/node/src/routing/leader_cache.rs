@@ -46,7 +46,8 @@ impl Requests {
         if own.as_ref().is_some_and(|replica| replica.leads()) {
             return Some(self.id);
         }
-        let followed = || own?.leader().filter(|&leader| leader != self.id && !self.is_unresponsive(leader));
+        let followed =
+            || own?.status().leader().filter(|&leader| leader != self.id && !self.is_unresponsive(leader));
         self.living_leader(group).or_else(followed)
     }
 

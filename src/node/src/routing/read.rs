@@ -121,7 +121,8 @@ impl Requests {
             && !trace::enabled()
             && let Some(replica) = self.local_leader(group)
             && let within = deadline.min(Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX))
-            && let Ok(Ok(reading)) = timeout_at(within, replica.read(&query, proof(consistency))).await
+            && let Ok(Ok(reading)) =
+                timeout_at(within, replica.reads().read(&query, proof(consistency))).await
         {
             trace::record(|stats| stats.group = Some(group));
             return Ok(GroupResponse { reading, staleness_ms: None });

@@ -46,7 +46,7 @@ impl ConfirmedReads<'_> {
             let found = self.replicas.iter().find(|(replica, _)| replica.id() == run[0].0);
             let Some((replica, now_ms)) = found else { return };
             let mut accepted = 0;
-            replica.read_in_place(run.iter().map(|(_, key)| *key), *now_ms, |value| {
+            replica.reads().read_in_place(run.iter().map(|(_, key)| *key), *now_ms, |value| {
                 let continues = visit(value);
                 accepted += usize::from(continues);
                 continues
@@ -188,8 +188,8 @@ impl Requests {
         if self.admit_leading(replica).is_err() {
             return self.confirm_follower(replica, consistency, within()).await;
         }
-        if !(consistency == Consistency::Lease && replica.can_read_by_lease()) {
-            timeout_at(within(), replica.confirm(proof(consistency))).await.ok()?.ok()?;
+        if !(consistency == Consistency::Lease && replica.reads().can_read_by_lease()) {
+            timeout_at(within(), replica.reads().confirm(proof(consistency))).await.ok()?.ok()?;
         }
         Some(replica.now_ms())
     }

@@ -111,7 +111,7 @@ impl Requests {
                 );
             }
             let last_seen;
-            let led_by = self.storage.replicas.get(group).and_then(|replica| replica.last_leader());
+            let led_by = self.storage.replicas.get(group).and_then(|replica| replica.status().last_leader());
             match self.target(group, tried) {
                 Some(node) => match attempt(node).await {
                     Attempt::Finished(result) => return result,
@@ -143,7 +143,7 @@ impl Requests {
         match self.storage.replicas.get(group) {
             Some(replica) => tokio::select! {
                 () = pause => {}
-                () = replica.await_other_leader(before) => {}
+                () = replica.status().await_other_leader(before) => {}
             },
             None => pause.await,
         }
@@ -154,7 +154,7 @@ impl Requests {
     /// one.
     fn target(&self, group: GroupId, tried: usize) -> Option<NodeId> {
         let has_leader =
-            || self.storage.replicas.get(group).is_some_and(|replica| replica.leader().is_some());
+            || self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some());
         self.presumed_leader(group)
             .or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
     }
@@ -294,10 +294,10 @@ impl Requests {
         self.admit_write(&replica, &batch)?;
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
-        if let Some(detail) = replica.namespace_quota_refusal(executed) {
+        if let Some(detail) = replica.quotas().refusal(executed) {
             return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
         }
-        let waiting = replica.await_keys(executed);
+        let waiting = replica.latches().await_keys(executed);
         let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
             Ok(Ok(tickets)) => tickets,
             Ok(Err(Contended::WouldDeadlock)) => {
@@ -345,7 +345,7 @@ impl Requests {
             return Ok(self.read_local(&replica, &read.query).await);
         }
         self.admit_leading(&replica)?;
-        let reading = replica.read(&read.query, proof(read.consistency));
+        let reading = replica.reads().read(&read.query, proof(read.consistency));
         let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
         let reading = confirmed(read.group, timeout_at(deadline, reading.instrument(span)).await)?;
         Ok(GroupResponse { reading, staleness_ms: None })

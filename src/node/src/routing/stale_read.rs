@@ -77,17 +77,18 @@ impl Requests {
         replica: &Arc<Group>,
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> GroupResponse {
-        if replica.staleness().is_none() {
+        if replica.reads().staleness().is_none() {
             refresh(&self.read_indexes, replica, FIRST_REFRESH_MAX).await;
         }
-        let (staleness, undecided_ms) = (replica.staleness(), replica.undecided_for_ms(query));
-        let reading = replica.read_stale(query);
-        if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.begin_refresh() {
+        let (staleness, undecided_ms) =
+            (replica.reads().staleness(), replica.reads().undecided_for_ms(query));
+        let reading = replica.reads().read_stale(query);
+        if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.reads().begin_refresh() {
             let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
             let within = self.with_round_trips(READ_ATTEMPT_MAX);
             tokio::spawn(async move {
                 refresh(&read_indexes, &replica, within).await;
-                replica.end_refresh();
+                replica.reads().end_refresh();
             });
         }
         // A key with a write intent counts as stale from the time the transaction was prepared.
@@ -101,11 +102,11 @@ async fn refresh(read_indexes: &ReadIndexClient, replica: &Arc<Group>, within: D
     let started_ms = boot_ms();
     let refreshed = async {
         let index = if replica.leads() {
-            replica.read_index(false).await.ok()?
+            replica.reads().read_index(false).await.ok()?
         } else {
-            read_indexes.read_index(replica, replica.leader()?, false).await?.index
+            read_indexes.read_index(replica, replica.status().leader()?, false).await?.index
         };
-        replica.caught_up(index, started_ms).await.ok()
+        replica.reads().caught_up(index, started_ms).await.ok()
     };
     let _ = timeout(within, refreshed).await;
 }

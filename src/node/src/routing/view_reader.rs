@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::replication::wire;
+use quorate_group::wire;
 use quorate_net::transport::Lane;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -16,7 +16,8 @@ use super::fetch::FetchStart;
 use super::router::{Attempt, attempt_of};
 use crate::limits::FROZEN_VIEW_PIECE_TIMEOUT;
 use crate::mirror::transfer::TransferStart;
-use crate::rpc::{self, Declined, Forwarded};
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
 
 /// What to do with a view. The request has the view's ID before this.

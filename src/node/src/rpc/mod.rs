@@ -10,17 +10,16 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
-use quorate_group::replication::wire;
-use quorate_group::{Batch, FrequencyChunk, ReadReport};
+use quorate_group::{Batch, FrequencyChunk, ReadReport, wire};
 use quorate_net::transport::Service;
 use quorate_state::command::{proposals, put_proposals};
 use quorate_state::map::{Position, SlotSpan};
-pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 use serde::{Deserialize, Serialize};
 
 use crate::GroupChange;
 use crate::backup::repository::SavedSlots;
 use crate::membership::address_discovery::AddressReport;
+pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
 pub(crate) const PROBE: Service = 16;

@@ -150,7 +150,7 @@ impl Storage {
     }
 
     pub(crate) fn measure_memory(&self) -> u64 {
-        let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
+        let maps: u64 = self.replicas.all().iter().map(|group| group.quotas().memory_bytes()).sum();
         let retained = self.views.retained_bytes() + self.charged_bytes.load(Ordering::Relaxed);
         let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(used, Ordering::Relaxed);
@@ -187,11 +187,12 @@ impl Storage {
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.
     pub(crate) fn watch_replicas(&self) {
         for group in self.replicas.all() {
-            if let Some(leadership) = group.leadership_seen() {
+            if let Some(leadership) = group.status().leadership_seen() {
                 self.leader_changes.see(group.id(), leadership);
             }
             // `watch_disk` reports a failed log with more detail.
-            if let Some(why) = group.failure().filter(|_| self.replicas.deps().log.health().is_ok()) {
+            if let Some(why) = group.status().failure().filter(|_| self.replicas.deps().log.health().is_ok())
+            {
                 self.fail(format!("group {} stopped: {why}", group.id()));
             }
         }
@@ -200,7 +201,9 @@ impl Storage {
     /// Closes the replicas that have committed entries which their groups have lost (`docs/decisions/divergence.md`).
     pub(crate) async fn close_diverged(&self) {
         for replica in self.replicas.all() {
-            let (group, Some(divergence)) = (replica.id(), replica.divergence().await) else { continue };
+            let (group, Some(divergence)) = (replica.id(), replica.status().divergence().await) else {
+                continue;
+            };
             if let Err(error) = self.identity.lock().set_diverged(group, Some(divergence)) {
                 tracing::error!(group, "failed to record that the replica has diverged: {error:#}");
             }

@@ -255,7 +255,7 @@ impl Replicas {
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
         // A replica with a floor (the end of a deleted log) has had data before, and may return only when its
         // group's leader adds it.
-        let blank = |group: &Arc<Group>| group.is_empty() && self.floor(id).is_none();
+        let blank = |group: &Arc<Group>| group.status().is_empty() && self.floor(id).is_none();
         let Some(group) = self.get(id).filter(blank) else { return Ok(()) };
         self.remove(id);
         group.shutdown().await;

@@ -107,7 +107,7 @@ impl Storage {
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
             for group in &groups {
-                group.purge_up_to_snapshot(policy.retained_bytes()).await;
+                group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
                 let stats = self.group_stats(group, &policy, filling);
                 let urgency = policy.urgency(&stats);
                 if stats.corrupt && urgency.is_some() {
@@ -118,7 +118,7 @@ impl Storage {
             due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
             for (_, group) in due {
                 self.take_snapshot(group).await;
-                group.purge_up_to_snapshot(policy.retained_bytes()).await;
+                group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
             }
         }
     }
@@ -142,17 +142,17 @@ impl Storage {
         // Stagger the snapshots of groups that were opened at the same time.
         let (opened, map_bytes) = (now.checked_sub(spread).unwrap_or(now), group.map().read().bytes());
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
-        let [log_bytes, new_bytes] = group.log_bytes_and_new();
+        let [log_bytes, new_bytes] = group.snapshots().log_bytes_and_new();
         let stats = GroupStats {
             log_bytes,
             new_bytes,
-            changes: group.changes_since_snapshot(),
-            keys: group.key_count(),
+            changes: group.snapshots().changes_since_snapshot(),
+            keys: group.snapshots().key_count(),
             grown_bytes: map_bytes - taken.map_bytes_min,
             snapshot_bytes: self.snapshot_bytes(group.id()),
             waited: taken.at.elapsed(),
             failures: taken.failures,
-            in_flight: group.pinned_snapshot_index(policy.retained_bytes()).is_some(),
+            in_flight: group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some(),
             filling,
             corrupt: self.replicas.deps().snapshots.is_corrupt(group.id()),
         };
@@ -163,14 +163,14 @@ impl Storage {
             group = group.id(),
             "a follower is receiving its snapshot too slowly; its log is no longer retained"
         );
-        group.release_pinned_snapshot();
+        group.snapshots().release_pinned_snapshot();
         GroupStats { in_flight: false, ..stats }
     }
 
     async fn take_snapshot(&self, group: &Group) {
         let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
-        let taking = group.snapshot(started + SNAPSHOT_INSTALL_TIMEOUT);
+        let taking = group.snapshots().take(started + SNAPSHOT_INSTALL_TIMEOUT);
         let result = unless_full(taking, || store.full()).await;
         match result {
             Ok(_) => self.snapshots.succeeded(group.id(), started.elapsed(), map_bytes),
@@ -207,7 +207,7 @@ impl Storage {
         let bytes = taken.keys().map(|&group| (group, self.snapshot_bytes(group)));
         scrape.gauge("quorate_group_snapshot_bytes", "Size of the snapshot, in bytes.").by("group", bytes);
         let groups = self.replicas.all();
-        let changes = groups.iter().map(|group| (group.id(), group.changes_since_snapshot()));
+        let changes = groups.iter().map(|group| (group.id(), group.snapshots().changes_since_snapshot()));
         let help = "Approximate number of changes since the snapshot, which a restart must replay.";
         scrape.gauge("quorate_group_snapshot_changes_behind", help).by("group", changes);
         let failures = taken.iter().map(|(group, taken)| (group, u64::from(taken.failures)));

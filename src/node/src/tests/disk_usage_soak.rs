@@ -69,7 +69,7 @@ impl Soak {
         let parts = self.single.inner();
         let snapshot = |id| parts.storage.replicas.deps().snapshots.current(id).map_or(0, |s| s.bytes());
         let group = |group: std::sync::Arc<quorate_group::Group>| {
-            (group.id(), group.log_bytes_and_new()[0], snapshot(group.id()))
+            (group.id(), group.snapshots().log_bytes_and_new()[0], snapshot(group.id()))
         };
         parts.storage.replicas.all().into_iter().map(group).collect()
     }

@@ -178,7 +178,7 @@ async fn concurrent_pipelines_on_a_hot_key_share_their_entries() {
     let keys = one_of_each_group(node);
     let commands: Vec<Command> = keys.iter().map(incr).collect();
     let entries = || -> u64 {
-        single.inner().storage.data_groups().filter_map(|group| group.view(false).applied).sum()
+        single.inner().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
     };
     for attempt in 1..=ATTEMPTS {
         let before = entries();
@@ -219,7 +219,7 @@ async fn many_cross_group_writes_share_their_entries_in_an_unordered_pipeline() 
     let node = &single.node;
     let keys = one_of_each_group(node);
     let entries = || -> u64 {
-        single.inner().storage.data_groups().filter_map(|group| group.view(false).applied).sum()
+        single.inner().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
     };
     let commands = vec![multi(vec![incr(&keys[0]), incr(&keys[1])]); WRITES];
     let before = entries();

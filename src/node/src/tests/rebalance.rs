@@ -24,7 +24,7 @@ fn metadata(node: &Node) -> Arc<ClusterMetadata> {
 }
 
 fn voters(node: &Node, group: GroupId) -> Vec<NodeId> {
-    node.inner.storage.replicas.get(group).unwrap().voters().into_iter().collect()
+    node.inner.storage.replicas.get(group).unwrap().status().voters().into_iter().collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -68,12 +68,14 @@ async fn change_of_one_voter_is_one_log_entry() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(cluster.leader(1).await);
     let (replica, gone) = (node.inner.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
-    until("every voter has responded", || replica.view(false).replicas.iter().all(|voter| voter.healthy))
-        .await;
-    let before = replica.view(false).log_last.unwrap();
-    replica.remove_voter(gone).await.unwrap();
+    until("every voter has responded", || {
+        replica.status().view(false).replicas.iter().all(|voter| voter.healthy)
+    })
+    .await;
+    let before = replica.status().view(false).log_last.unwrap();
+    replica.members().remove_voter(gone).await.unwrap();
     until("the voter is gone", || !metadata(node).groups[&1].contains(&gone)).await;
-    assert_eq!(replica.view(false).log_last, Some(before + 1));
+    assert_eq!(replica.status().view(false).log_last, Some(before + 1));
 }
 
 /// Simulates a leader failing between a membership change and its metadata update.

@@ -26,7 +26,13 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
 
     let members = BTreeSet::from([2, 3, 11]);
     let is_voter_set = |group| {
-        cluster.at(1).inner.storage.replicas.get(group).is_some_and(|replica| replica.voters() == members)
+        cluster
+            .at(1)
+            .inner
+            .storage
+            .replicas
+            .get(group)
+            .is_some_and(|replica| replica.status().voters() == members)
     };
     until("the new id votes instead of the old one", || is_voter_set(META_GROUP) && is_voter_set(1)).await;
     let metadata = || cluster.at(2).inner.requests.metadata().unwrap();
@@ -46,8 +52,8 @@ async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin(
         cluster.stop(1).await;
         restart_empty(&mut cluster, 1, id).await;
         let survivor = cluster.at(2).inner.storage.replicas.get(group).unwrap();
-        until("the new id votes", || survivor.voters().contains(&id)).await;
-        assert_eq!(survivor.voters(), BTreeSet::from([2, 3, id]), "group {group}");
+        until("the new id votes", || survivor.status().voters().contains(&id)).await;
+        assert_eq!(survivor.status().voters(), BTreeSet::from([2, 3, id]), "group {group}");
     }
     let metadata = || cluster.at(2).inner.requests.metadata().unwrap();
     until("the old ids are removed", || metadata().nodes.keys().eq(&[2, 3, 31])).await;

@@ -24,7 +24,7 @@ fn stored(node: &Node, group: GroupId) -> (u64, bool, bool) {
 }
 
 fn digest(cluster: &TestCluster, node: NodeId, group: GroupId) -> Option<(Option<u64>, Option<String>)> {
-    let view = cluster.at(node).inner.storage.replicas.get(group)?.view(true);
+    let view = cluster.at(node).inner.storage.replicas.get(group)?.status().view(true);
     Some((view.applied, view.digest))
 }
 
@@ -36,8 +36,8 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
     let gone = (1..=3).find(|node| *node != leader).unwrap();
     write(cluster.at(1), set("{one}", "old")).await.unwrap();
     let replica = cluster.at(gone).inner.storage.replicas.get(group).unwrap();
-    replica.snapshot(within(LONG)).await.unwrap();
-    replica.purge_up_to_snapshot(0).await;
+    replica.snapshots().take(within(LONG)).await.unwrap();
+    replica.snapshots().purge_up_to_snapshot(0).await;
     drop(replica);
 
     change(cluster.at(leader), group, GroupChange::RemoveVoter(gone)).await;

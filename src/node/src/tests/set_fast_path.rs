@@ -20,7 +20,7 @@ async fn assign(group: &Group, slots: SlotSet) -> u64 {
 }
 
 fn applied(group: &Group) -> u64 {
-    group.metrics().last_applied.map_or(0, |last| last.index)
+    group.status().metrics().last_applied.map_or(0, |last| last.index)
 }
 
 /// Leader balancing relies on this count, so it must include the read fast path.
@@ -29,9 +29,9 @@ async fn operation_count_includes_every_path() {
     let single = SingleNode::start().await;
     let group = single.inner().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
     let before = group.operations();
-    group.read_in_place([KeyRef::from(&key("a"))], group.now_ms(), |_| true);
+    group.reads().read_in_place([KeyRef::from(&key("a"))], group.now_ms(), |_| true);
     let query = GroupQuery::Keys(vec![(key("a"), ValuePart::Full)]);
-    let _ = group.read_stale(&query);
+    let _ = group.reads().read_stale(&query);
     super::harness::write(&single.node, super::harness::set("a", "v")).await.unwrap();
     assert_eq!(group.operations() - before, 3);
 }

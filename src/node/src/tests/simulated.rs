@@ -262,7 +262,7 @@ fn snapshot_corrupt_at_runtime_is_retaken() {
     let mut cluster = Cluster::start(8);
     let taken = cluster.at(0, |node| async move {
         let replica = node.inner.storage.replicas.get(META_GROUP).unwrap();
-        replica.snapshot(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
+        replica.snapshots().take(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
         node.inner.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
     });
     assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.corrupt(nth)), "all that is stored is corrupt");

@@ -52,15 +52,16 @@ async fn take_snapshots(cluster: &TestCluster, group: GroupId) {
         .replicas
         .get(group)
         .unwrap()
+        .status()
         .view(false)
         .applied;
     for node in 1..=3 {
         let replica = cluster.at(node).inner.storage.replicas.get(group).unwrap();
-        until("it has applied everything", || replica.view(false).applied >= applied).await;
-        replica.snapshot(within(LONG)).await.unwrap();
-        replica.purge_up_to_snapshot(0).await;
+        until("it has applied everything", || replica.status().view(false).applied >= applied).await;
+        replica.snapshots().take(within(LONG)).await.unwrap();
+        replica.snapshots().purge_up_to_snapshot(0).await;
         until("its log is purged", || {
-            replica.view(false).log_first.is_none_or(|first| Some(first) > applied)
+            replica.status().view(false).log_first.is_none_or(|first| Some(first) > applied)
         })
         .await;
     }
@@ -91,7 +92,7 @@ fn waits(node: &Node, group: GroupId) -> bool {
 }
 
 fn digest(node: &Node, group: GroupId) -> (Option<u64>, Option<String>) {
-    let view = node.inner.storage.replicas.get(group).unwrap().view(true);
+    let view = node.inner.storage.replicas.get(group).unwrap().status().view(true);
     (view.applied, view.digest)
 }
 

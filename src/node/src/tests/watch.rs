@@ -214,7 +214,7 @@ pub(super) async fn rotate_slots_and_leaders(cluster: &TestCluster) {
         let leader = cluster.leader(group).await;
         let replica = cluster.at(leader).inner.storage.replicas.get(group).unwrap();
         // Leadership may already have changed.
-        let _ = replica.transfer_to(leader % 3 + 1, within(LONG)).await;
+        let _ = replica.members().transfer_to(leader % 3 + 1, within(LONG)).await;
     }
 }
 

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::put_value;
-use quorate_group::replication::wire;
+use quorate_group::wire;
 use quorate_net::transport::Lane;
 use quorate_state::command::TxnId;
 use tokio::task::JoinHandle;

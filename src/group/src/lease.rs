@@ -51,10 +51,10 @@ use tokio::time::Instant;
 
 use crate::Raft;
 use crate::apply_observer::Progress;
-use crate::election::leadership::Leadership;
-use crate::election::power_loss::Recovery;
+use crate::leadership::Leadership;
+use crate::leadership::recovery::Recovery;
 use crate::limits::{LEASE_DEMAND_DURATION, LEASE_DEMAND_PRECISION, SUSPEND_TOLERANCE_MS};
-use crate::membership::LogFloor;
+use crate::log_floor::LogFloor;
 
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
 /// election.

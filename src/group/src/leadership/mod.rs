@@ -1,7 +1,12 @@
 //! Leadership state: whether this node is the leader, and whether it has applied all entries from earlier
 //! terms.
 
+pub(crate) mod divergence;
+pub(crate) mod recovery;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -13,9 +18,9 @@ use quorate_net::transport::Transport;
 use raft_store::SharedMap;
 use raft_store::types::{LeaderId, TypeConfig, Vote};
 
-use super::divergence::DivergenceCheck;
-use super::power_loss::Recovery;
 use crate::apply_observer::{AppliedState, Progress};
+use crate::leadership::divergence::DivergenceCheck;
+use crate::leadership::recovery::Recovery;
 use crate::limits::LEADERSHIP_POLL;
 use crate::{GroupMetrics, Raft};
 
@@ -47,6 +52,15 @@ impl Leadership {
     ) -> Self {
         let raft_state = raft.metrics();
         Self { raft, applied, progress, map, recovery, divergence: Arc::default(), transport, raft_state }
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.current().is_ok()
+    }
+
+    /// Returns the leader's clock as this replica estimates it, in ms.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.applied.clock.now_ms()
     }
 
     pub(crate) fn has_core_stopped(&self) -> bool {
@@ -134,4 +148,23 @@ impl Leadership {
 /// it until another leader is elected.
 pub(crate) fn led_by(metrics: &GroupMetrics) -> Option<NodeId> {
     metrics.current_leader.filter(|&leader| leader != metrics.id || metrics.state == ServerState::Leader)
+}
+
+pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
+    voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
+}
+
+/// The term in which this replica, as the leader, has been unable to commit for a while, or else 0. Its appends report
+/// that to the followers, which would otherwise take its heartbeats for a sign of health.
+#[derive(Debug, Default)]
+pub(crate) struct QuorumLoss(AtomicU64);
+
+impl QuorumLoss {
+    pub(crate) fn set(&self, term: Option<u64>) {
+        self.0.store(term.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn affects(&self, leader: LeaderId) -> bool {
+        self.0.load(Ordering::Relaxed) == leader.term
+    }
 }

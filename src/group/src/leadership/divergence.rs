@@ -9,14 +9,11 @@ use std::sync::OnceLock;
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use quorate_base::limits::BATCH_BYTES_TARGET;
-use raft_store::from_stored;
-use raft_store::types::{LeaderId, LogId, Payload, TypeConfig};
+use raft_store::types::{LeaderId, LogId, TypeConfig};
 use serde::{Deserialize, Serialize};
 
-use super::leadership::Leadership;
-use crate::Group;
-use crate::replication::wire::Offer;
+use crate::leadership::Leadership;
+use crate::wire::Offer;
 
 /// The committed entries of a replica that its group has lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +38,10 @@ pub(crate) struct DivergenceCheck {
 }
 
 impl DivergenceCheck {
+    pub(crate) fn lost(&self) -> Option<(u64, u64)> {
+        self.lost.get().copied()
+    }
+
     pub(crate) fn has_diverged(&self) -> bool {
         self.lost.get().is_some()
     }
@@ -124,31 +125,6 @@ impl Leadership {
             *check.checked.lock() = Some(vote.leader_id);
         }
         check.compare(committed.max(applied), |index| log_ids.get(index), entries)
-    }
-}
-
-impl Group {
-    /// Returns the committed entries of this replica that its group has lost, if there are any. Such a replica accepts
-    /// no more entries or snapshots, and must be closed.
-    pub async fn divergence(&self) -> Option<Divergence> {
-        let &(first_index, last_index) = self.leadership.divergence.lost.get()?;
-        let has_synced_entry = !self.are_unsynced(first_index, last_index).await.unwrap_or(false);
-        Some(Divergence { first_index, last_index, version: self.map.read().version(), has_synced_entry })
-    }
-
-    /// Returns whether all entries in this range that the log still has were acknowledged before their sync.
-    async fn are_unsynced(&self, mut index: u64, last_index: u64) -> anyhow::Result<bool> {
-        while index <= last_index {
-            let entries = self.log.fetch(self.id, index, last_index + 1, BATCH_BYTES_TARGET as u64).await?;
-            let Some(last) = entries.last() else { break };
-            index = last.id.index + 1;
-            for entry in entries {
-                if !matches!(from_stored(entry)?.payload, Payload::Normal(batch) if batch.defers_sync()) {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(true)
     }
 }
 

@@ -1,0 +1,139 @@
+//! Keeps a group within its quotas: proposes what the `eviction` module selects, or refuses writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_state::command::decode_commands;
+use tokio::time::Instant;
+
+use crate::eviction::{FrequencyChunk, GroupQuotas, HotKeys, ReadReport, SweepStep};
+use crate::leadership::Leadership;
+use crate::propose::{Batch, Batcher};
+
+/// Measures the memory of one replica, and frees it by eviction.
+pub struct Quotas {
+    leadership: Leadership,
+    batcher: Batcher,
+    /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
+    growth_base: AtomicU64,
+}
+
+impl Quotas {
+    pub(crate) fn new(leadership: Leadership, batcher: Batcher) -> Self {
+        Self { leadership, batcher, growth_base: AtomicU64::new(0) }
+    }
+
+    /// Sets the group's quotas, and evicts keys until they are met, even if there are no writes.
+    pub async fn enforce(&self, quotas: GroupQuotas) {
+        let evictor = &self.leadership.applied.evictor;
+        evictor.set_quotas(quotas, &self.leadership.map.read());
+        let evicted = || self.leadership.map.read().stats().evicted_total;
+        let mut before = None;
+        // A group that has nothing to evict must not append entries, or its log would grow while it is idle.
+        let has_victims = || evictor.is_over() && evictor.has_victims(&self.leadership.map.read());
+        while self.leadership.current().is_ok() && before != Some(evicted()) && has_victims() {
+            before = Some(evicted());
+            if self.batcher.propose(Batch::tick()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the recently read keys, if this replica tracks them. Tracking starts when the group nears its
+    /// quotas.
+    pub fn hot_keys(&self) -> Option<HotKeys> {
+        self.leadership.applied.evictor.hot_keys(&self.leadership.map.read())
+    }
+
+    /// On the leader, evicts a batch of idle keys. On a follower, returns the local reads that must be
+    /// reported to the leader.
+    pub async fn evict_idle(&self) -> ReadReport {
+        let (evictor, leads) = (&self.leadership.applied.evictor, self.leadership.leads());
+        let evict = evictor.evict_idle(&self.leadership.map.read(), self.leadership.now_ms(), leads);
+        if let Some(evict) = evict {
+            // If that fails, the keys are found again.
+            let _ = self.batcher.propose(Batch::new(&[evict])).await;
+        }
+        let report = evictor.idle.take_report();
+        if leads { ReadReport::new() } else { report }
+    }
+
+    /// Frees the memory of invalidated keys while this replica is the leader, using at most half of the time.
+    pub async fn remove_invalidated(&self) {
+        loop {
+            let started = Instant::now();
+            let step =
+                self.leadership.applied.evictor.sweep(&self.leadership.map.read(), self.leadership.leads());
+            match step {
+                SweepStep::Idle => return,
+                SweepStep::Next => {}
+                SweepStep::Apply(command) => {
+                    if self.batcher.propose(Batch::new(&[command])).await.is_err() {
+                        // The next sweep finds the remaining keys.
+                        return;
+                    }
+                }
+            }
+            tokio::time::sleep(started.elapsed()).await;
+        }
+    }
+
+    /// Records that the read report returned by [`Self::evict_idle`] did not reach the leader.
+    pub fn record_report_lost(&self, report: &ReadReport) {
+        self.leadership.applied.evictor.idle.record_lost(report);
+    }
+
+    /// Records the keys that were read on another replica.
+    pub fn record_remote_reads(&self, report: ReadReport) {
+        self.leadership.applied.evictor.idle.record_remote(report, self.leadership.now_ms());
+    }
+
+    /// Returns one chunk of this replica's access frequencies. Successive values of `round` cycle through the
+    /// chunks.
+    pub fn frequency_chunk(&self, round: usize) -> Option<FrequencyChunk> {
+        self.leadership.applied.evictor.frequency_chunk(&self.leadership.map.read(), round)
+    }
+
+    /// Merges a chunk of another replica's access frequencies, and returns the merged chunk.
+    pub fn merge_frequencies(&self, chunk: &FrequencyChunk) -> Option<FrequencyChunk> {
+        self.leadership.applied.evictor.merge_frequencies(
+            &self.leadership.map.read(),
+            chunk,
+            self.leadership.leads(),
+        )
+    }
+
+    /// Returns whether the replica has received its group's quotas.
+    pub fn are_known(&self) -> bool {
+        self.leadership.applied.evictor.has_quotas()
+    }
+
+    /// Returns whether eviction can free memory, so that writes need not be rejected when memory is full.
+    pub fn can_evict(&self) -> bool {
+        self.leadership.applied.evictor.can_evict()
+    }
+
+    /// Returns the size of the map and of the access statistics, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.leadership.map.read().bytes() + self.leadership.applied.evictor.bytes()
+    }
+
+    /// Returns whether the map has grown by at least `bytes` since this last returned `true`.
+    pub fn take_growth(&self, bytes: u64) -> bool {
+        let now = self.leadership.map.read().bytes();
+        let has_grown = now >= self.growth_base.fetch_min(now, Ordering::Relaxed) + bytes;
+        if has_grown {
+            self.growth_base.store(now, Ordering::Relaxed);
+        }
+        has_grown
+    }
+
+    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot evict.
+    pub fn refusal(&self, batch: &Batch) -> Option<String> {
+        let evictor = &self.leadership.applied.evictor;
+        if !evictor.has_full_namespace() {
+            return None;
+        }
+        let commands = decode_commands(batch.commands.clone(), batch.count as usize).ok()?;
+        evictor.refusal(&self.leadership.map.read(), &commands)
+    }
+}
