@@ -61,7 +61,7 @@ use quorate_common::config::load::client_variable_warning;
 
 /// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version = quorate_node::LONG_VERSION, max_term_width = 110)]
+#[command(name = "quorate", version = version_and_docs::LONG_VERSION, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
     global: GlobalArgs,

@@ -6,10 +6,19 @@ use std::path::PathBuf;
 
 use clap::{Command, ValueEnum};
 use clap_complete::aot::{Shell, generate};
-use quorate_node::{BUILD_PROFILE, COMMIT, LONG_VERSION, VERSION};
+use quorate_node::VERSION;
 
 use crate::error::Failure;
 use crate::output::{Format, Output};
+
+/// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
+const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
+
+/// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
+pub(crate) const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
+
+/// The build profile: `debug`, `release` or `dist`.
+const BUILD_PROFILE: &str = env!("QUORATE_BUILD_PROFILE");
 
 /// The optional features, and whether this binary has them.
 const FEATURES: [(&str, bool); 4] = [
@@ -109,6 +118,12 @@ fn page(command: Command) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_version_includes_commit_when_known() {
+        let both = if COMMIT.is_empty() { VERSION.to_owned() } else { format!("{VERSION} ({COMMIT})") };
+        assert_eq!(LONG_VERSION, both);
+    }
 
     #[test]
     fn raw_prints_version_and_json_adds_the_build() {

@@ -113,15 +113,6 @@ pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpe
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
-pub const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
-
-/// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
-pub const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
-
-/// The build profile: `debug`, `release` or `dist`.
-pub const BUILD_PROFILE: &str = env!("QUORATE_BUILD_PROFILE");
-
 /// A handle to a cluster node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Node {

@@ -39,11 +39,3 @@ mod task_supervision;
 mod txn;
 mod watch;
 mod zones;
-
-#[test]
-fn long_version_includes_commit_when_known() {
-    use crate::{COMMIT, LONG_VERSION, VERSION};
-
-    let both = if COMMIT.is_empty() { VERSION.to_owned() } else { format!("{VERSION} ({COMMIT})") };
-    assert_eq!(LONG_VERSION, both);
-}
