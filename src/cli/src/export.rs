@@ -1,7 +1,8 @@
 //! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
 
 use std::fs::{File, Permissions};
-use std::io::{self, IsTerminal};
+use std::io;
+use std::io::IsTerminal;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -13,7 +14,7 @@ use quorate_client::ApiRequest;
 use quorate_commands::protocol::encode;
 use quorate_common::error::Error;
 use quorate_http::write_exported;
-use quorate_node::backup::repository::BackupHead;
+use quorate_node::backup_repository::BackupHead;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader};
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
@@ -25,7 +26,8 @@ use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
 use crate::output::warn;
-use crate::progress::{self, Progress, Unit};
+use crate::progress;
+use crate::progress::{Progress, Unit};
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

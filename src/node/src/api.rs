@@ -22,9 +22,9 @@ use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
+use crate::admin_requests::AdminRequest;
+use crate::deadline::millis_until;
 use crate::limits::SLOW_LOG_TIMEOUT;
-use crate::routing::router::millis_until;
-use crate::rpc::AdminRequest;
 use crate::{
     Backups, Bootstrap, Functions, ImportCounts, KeyCount, Membership, MemoryUsage, MetricsHistory,
     Migration, Namespaces, Node, Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts,

@@ -19,8 +19,8 @@ use quorate_state::map::ValuePart;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
+use crate::errors::nothing_written;
 use crate::limits::WATCH_PROGRESS_DEFAULT;
-use crate::routing::router::nothing_written;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
 /// The prefix of every lock's key. Other keys may have it too; see [`is_lock_value`].

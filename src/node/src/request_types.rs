@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
-pub use quorate_common::Few;
-pub use quorate_common::config::Consistency;
 use quorate_state::command::{Condition, Reply};
 use quorate_state::map::{Entry, ValuePart};
-use serde::{Deserialize, Serialize};
+
+pub use quorate_common::Few;
+pub use quorate_common::config::Consistency;
 
 /// A read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,18 +69,4 @@ pub struct WriteOk {
     pub time_ms: u64,
     /// The reply to the write command.
     pub reply: Reply,
-}
-
-/// A change of a group's members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum GroupChange {
-    /// Adds a node as a learner, waits until it has caught up, and makes it a voter.
-    AddVoter(NodeId),
-    /// Removes a voter from the group, and its replica from the node.
-    RemoveVoter(NodeId),
-    /// Adds a replica that does not vote.
-    AddLearner(NodeId),
-    /// Removes a learner from the group, and its replica from the node.
-    RemoveLearner(NodeId),
 }

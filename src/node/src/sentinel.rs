@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::RedisCommands;
-use crate::cluster::status::Status;
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::health::status::Status;
 use crate::limits::{
     SENTINEL_CHECK_INTERVAL, SENTINEL_IMPAIRED_MAX, SENTINEL_POLL, SENTINEL_SWITCH_WAIT,
     SENTINEL_UNREADY_MAX, VIEW_TIMEOUT,
 };
-use crate::metadata::store::{MetadataChange, MetadataStore};
+use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 /// The Sentinel master and the other Sentinels, as one node sees them.

@@ -8,8 +8,8 @@ use quorate_base::blocking;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
+use crate::admin::AdminClient;
 use crate::limits::LEADERSHIP_TRANSFER_TIMEOUT;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 use crate::{Node, NodeInner};
 

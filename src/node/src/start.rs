@@ -24,14 +24,14 @@ use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::cluster::{Cluster, ClusterDeps};
+use crate::control_plane::{Cluster, ClusterDeps};
 use crate::limits::{client_memory_default, log_memory_max};
 use crate::membership::own_address::announced;
-use crate::metadata::tokens::authenticator;
+use crate::meta_group::tokens::authenticator;
+use crate::peer_server::PeerHandler;
 use crate::read_through::Loaders;
 use crate::recovery::lost_wal::open_log;
 use crate::routing::Requests;
-use crate::rpc::server::PeerHandler;
 use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_common::config::units;
-use quorate_node::backup::repository::{DamagedBackup, StoredBackup};
+use quorate_node::backup_repository::{DamagedBackup, StoredBackup};
 use quorate_util::clock::wall_ms;
 use time::{Date, Month};
 

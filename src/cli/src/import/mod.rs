@@ -21,22 +21,21 @@ mod validate;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io;
+use std::io::{IsTerminal, Read};
 use std::path::Path;
 
 use quorate_client::parse_endpoint;
-use quorate_node::backup::repository::BackupStorage;
+use quorate_node::backup_repository::BackupStorage;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_url;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
-pub(crate) use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
 use self::source::{DatabaseMapping, KeySource, SourceSurvey};
-pub(crate) use self::target_reader::ImportTarget;
 use self::validate::KeyChecker;
 use crate::backup;
 use crate::command_context::ApiSession;
@@ -44,6 +43,9 @@ use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
 use crate::progress::{Progress, Unit};
 use crate::text_format::plural;
+
+pub(crate) use self::bulk_writer::{KeySender, SentCounts};
+pub(crate) use self::target_reader::ImportTarget;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {

@@ -11,7 +11,7 @@ use quorate_state::backup::{BackupPage, PageWriter};
 use quorate_state::map::{Position, SlotSpan, TtlMap};
 use serde::{Deserialize, Serialize};
 
-use crate::backup::repository::SavedSlots;
+use crate::backup_repository::SavedSlots;
 use crate::routing::view_reader::malformed_piece;
 use crate::storage::{Frozen, FrozenView, Purpose};
 

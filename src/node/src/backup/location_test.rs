@@ -9,10 +9,10 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use tokio::time::timeout;
 
 use super::Backups;
-use crate::backup::repository::{BackupResult, BackupStorage, BackupStorageError};
+use crate::admin_requests::AdminRequest;
+use crate::backup_repository::{BackupResult, BackupStorage, BackupStorageError};
 use crate::limits::{ADMIN_RPC_TIMEOUT, BACKUP_TEST_TIMEOUT};
-use crate::rpc::AdminRequest;
-use crate::storage::random_id;
+use crate::metadata::random_id;
 
 impl Backups {
     /// Tests a location, and returns the nodes that did not respond. They do not fail the test, because

@@ -8,9 +8,7 @@
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
 mod checkpoint;
-pub(crate) mod import;
 mod location_test;
-pub mod repository;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -33,19 +31,21 @@ use quorate_util::clock::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::backup::repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
-use crate::cluster::operation_tracker::Operations;
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::backup_repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, CHECKPOINT_KEEP_ALIVE_INTERVAL,
     ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
 };
-use crate::metadata::functions::Functions;
-use crate::metadata::store::MetadataStore;
+use crate::meta_group::functions::Functions;
+use crate::meta_group::store::MetadataStore;
+use crate::metadata::random_id;
+use crate::operations::Operations;
 use crate::routing::Requests;
 use crate::routing::view_reader::{ViewReader, malformed_piece};
-use crate::rpc::admin::AdminClient;
-use crate::rpc::{AdminRequest, json};
-use crate::storage::{FrozenViews, Storage, random_id};
+use crate::rpc::json;
+use crate::storage::{FrozenViews, Storage};
 
 pub(crate) use checkpoint::CheckpointInfo;
 

@@ -9,14 +9,15 @@ use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
 use super::Backups;
-use crate::backup::repository::{
-    BackupResult, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, expired, save,
+use crate::backup_repository::{
+    BackupResult, BackupStorage, BackupStorageError, SavedBackup, check_schedule, expired, save,
 };
 use crate::limits::{
     BACKUP_CHECK_INTERVAL, BACKUP_ERROR_CHARS_MAX, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT,
 };
+use crate::meta_group::store::MetadataChange;
 use crate::metadata::META_GROUP;
-use crate::metadata::store::MetadataChange;
+use crate::metadata::backup_schedule::BackupSchedule;
 
 impl Backups {
     pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
@@ -110,7 +111,7 @@ impl Backups {
     /// If the schedule is invalid, or a node cannot write, list, read and delete files in its location.
     pub async fn set_schedule(&self, mut schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
         if let Some(schedule) = &mut schedule {
-            schedule.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            check_schedule(schedule).map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
             schedule.untested_nodes = self.test_location(&schedule.location).await?;
         }
         let now_ms = wall_ms();

@@ -16,26 +16,16 @@ use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::api_types::NodeSpec;
 use quorate_util::random;
-use serde::{Deserialize, Serialize};
 
+use crate::admin::AdminClient;
+use crate::admin_requests::{AddressReport, AdminRequest, JsonResponse};
 use crate::limits::{
     ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
 };
+use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::rpc;
-use crate::rpc::admin::AdminClient;
-use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::{Addresses, ClusterMembership, Storage};
-
-/// The peer addresses known to one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AddressReport {
-    /// The node that sent this address report.
-    of: NodeId,
-    /// The sender's own address, and the last known addresses of the other nodes.
-    nodes: Addresses,
-}
 
 /// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]

@@ -23,20 +23,21 @@ use quorate_common::limits::NODES_MAX;
 use quorate_group::Group;
 use quorate_net::transport::CallError;
 use quorate_state::command::Condition;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::conflict;
+use crate::admin::json_response;
+use crate::admin_requests::JsonResponse;
+use crate::errors::conflict;
 use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
-use crate::metadata::store::{MetadataChange, MetadataStore};
-use crate::metadata::{BootstrapPlan, META_GROUP, NodeRecord};
+use crate::meta_group::store::{MetadataChange, MetadataStore};
+use crate::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
 use crate::placement::groups_for;
 use crate::rpc;
-use crate::rpc::admin::json_response;
-use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
 use crate::start_progress::{StartPhase, StartProgress};
-use crate::storage::{ClusterMembership, NodeIdentity, Storage, random_id};
+use crate::storage::{ClusterMembership, NodeIdentity, Storage};
 
 /// Makes this node part of a cluster, and admits other nodes.
 pub struct Bootstrap {
@@ -564,3 +565,33 @@ fn node_record(applicant: Applicant) -> (NodeId, NodeRecord) {
     let Applicant { spec, store, .. } = applicant;
     (spec.id, NodeRecord::new(spec, Some(store)))
 }
+
+/// A fresh node's description of itself, sent in probes and join requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Applicant {
+    pub(crate) spec: NodeSpec,
+    pub(crate) store: String,
+    pub(crate) bootstrap_expect: usize,
+    /// Whether the node replaces the members that have its peer address (`--auto-id`).
+    pub(crate) replaces: bool,
+}
+
+/// The response to `PROBE`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ProbeResponse {
+    Fresh(Applicant),
+    /// The node belongs to a cluster that would admit the sender.
+    InCluster,
+    /// The node belongs to a cluster that refuses the sender, for this reason.
+    Refused(String),
+}
+
+/// The response to `JOIN`: the cluster id and the peers' addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JoinResponse {
+    pub(crate) cluster_id: String,
+    pub(crate) peers: Vec<(NodeId, String)>,
+}
+
+/// The response to a bootstrap message: `None` to accept, or the reason for refusing.
+pub(crate) type Objection = Option<String>;

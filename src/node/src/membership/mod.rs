@@ -24,16 +24,16 @@ use quorate_group::{ChangeError, Group, LeadershipProof};
 use quorate_state::command::Condition;
 use tokio::time::{Instant, timeout};
 
-use crate::GroupChange;
-use crate::cluster::operation_tracker::Operations;
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, GroupChange};
+use crate::deadline::millis_until;
+use crate::errors::conflict;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
 };
-use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
+use crate::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use crate::metadata::{ClusterMetadata, META_GROUP};
-use crate::routing::router::millis_until;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
+use crate::operations::Operations;
 use crate::storage::Storage;
 
 impl GroupChange {
@@ -468,8 +468,4 @@ fn is_host_port(address: &str) -> bool {
 
 pub(crate) fn unknown_node(node: NodeId) -> Error {
     Error::not_applied(ErrorKind::UnknownNode, format!("no node {node} in this cluster"))
-}
-
-pub(crate) fn conflict(detail: String) -> Error {
-    Error::not_applied(ErrorKind::Conflict, detail)
 }

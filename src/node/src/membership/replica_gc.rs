@@ -23,11 +23,12 @@ use quorate_group::{Group, GroupQuery};
 use quorate_state::command::SkipVersions;
 use tokio::time::Instant;
 
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
 use crate::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Requests;
-use crate::rpc::admin::AdminClient;
-use crate::rpc::{AdminRequest, GroupRead};
+use crate::rpc::GroupRead;
 use crate::storage::Storage;
 
 /// Deletes the local replicas that are no longer needed.

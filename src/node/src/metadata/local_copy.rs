@@ -32,7 +32,7 @@ impl LocalMetadata {
         self.changes.subscribe()
     }
 
-    pub(super) fn set(&self, metadata: ClusterMetadata) {
+    pub(crate) fn set(&self, metadata: ClusterMetadata) {
         // Both copies change under the channel's lock, so a task that has seen one never finds the other older.
         self.changes.send_modify(|published| {
             *published = Some(Arc::new(metadata));

@@ -3,26 +3,26 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
-pub(crate) mod functions;
+pub(crate) mod backup_schedule;
 pub(crate) mod local_copy;
-pub(crate) mod namespaces;
-pub(crate) mod scripts;
-pub(crate) mod store;
-pub(crate) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{NodeSpec, Operation, OperationState, SlotRange};
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings, ReplicationMode};
+use quorate_common::error::Result;
+use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{SlotSet, TtlPolicies};
+use quorate_util::clock::wall_ms;
+use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::repository::BackupSchedule;
 use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
+use crate::metadata::backup_schedule::BackupSchedule;
 use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
@@ -233,6 +233,16 @@ impl ClusterMetadata {
     ) -> Option<T> {
         let own = |namespace| self.settings.get(&namespace).and_then(&setting);
         own(namespace).or_else(|| own(DEFAULT_NAMESPACE))
+    }
+
+    pub(crate) fn has_keyspace_events(&self) -> bool {
+        self.settings
+            .values()
+            .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.is_enabled()))
+    }
+
+    pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
+        self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
     }
 
     pub(crate) fn ttl_policies(&self) -> TtlPolicies {
@@ -488,10 +498,37 @@ impl ClusterMetadata {
     }
 }
 
+pub(crate) fn new_operation(
+    by: NodeId,
+    kind: &str,
+    group: Option<GroupId>,
+    node: Option<NodeId>,
+) -> Operation {
+    let now_ms = wall_ms();
+    Operation {
+        id: random_id(),
+        kind: kind.to_owned(),
+        group,
+        node,
+        by: Some(by),
+        state: OperationState::Running,
+        detail: "in progress".to_owned(),
+        slots_moved: None,
+        slots_total: None,
+        reason: None,
+        error: None,
+        started_ms: now_ms,
+        updated_ms: now_ms,
+    }
+}
+
+pub(crate) fn random_id() -> String {
+    format!("{:032x}", random::bits128())
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::operation_tracker::new_operation;
 
     pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         let record = |id: u64| {
@@ -606,7 +643,7 @@ pub(super) mod tests {
     #[test]
     fn abandoned_operation_fails_once() {
         let mut metadata = bootstrap(3, 3).initial_metadata();
-        let running = crate::cluster::operation_tracker::new_operation(1, "add-voter", Some(1), Some(2));
+        let running = new_operation(1, "add-voter", Some(1), Some(2));
         metadata.record(running.clone());
         assert!(!metadata.fail_abandoned(&["another".into()]), "nothing was changed");
         assert!(metadata.fail_abandoned(std::slice::from_ref(&running.id)));

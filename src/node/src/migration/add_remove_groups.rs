@@ -17,11 +17,12 @@ use quorate_state::map::SlotSet;
 use tokio::time::{Instant, sleep};
 
 use super::Migration;
-use crate::GroupChange;
+use crate::admin_requests::GroupChange;
+use crate::errors::conflict;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
-use crate::membership::{conflict, is_transient};
+use crate::membership::is_transient;
+use crate::meta_group::store::{MetadataChange, unknown_group};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::{MetadataChange, unknown_group};
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {

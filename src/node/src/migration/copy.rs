@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
-use futures_util::stream::{self, FuturesUnordered};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, stream};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -24,6 +24,7 @@ use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::large_values::{SentCollections, is_large};
+use crate::errors::nothing_written;
 use crate::limits::{
     CATCH_UP_CHUNKS_MAX, CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES,
     MIGRATION_CHUNKS_IN_FLIGHT, MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES,
@@ -32,7 +33,6 @@ use crate::limits::{
     migration_idle_step_bytes,
 };
 use crate::routing::Requests;
-use crate::routing::router::nothing_written;
 use crate::txn::resolver::DecidedTxn;
 
 /// The result of a migration step: the slots that changed owner.

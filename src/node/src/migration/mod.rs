@@ -20,16 +20,16 @@ use quorate_state::command::Condition;
 use quorate_state::map::{SlotSet, SlotSpan};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::operation_tracker::Operations;
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::errors::{conflict, partly_applied};
 use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_LONG_STEPS_MAX, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
-use crate::membership::{GroupLocks, Membership, conflict};
+use crate::membership::{GroupLocks, Membership};
+use crate::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
 use crate::migration::copy::MigratedSlots;
+use crate::operations::Operations;
 use crate::routing::Requests;
-use crate::routing::router::partly_applied;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::slot_ring::SlotTable;
 use crate::storage::Storage;
 

@@ -14,7 +14,7 @@ use crate::metadata::ClusterMetadata;
 impl Placement {
     /// Predicts the fate of making `node` a voter of `group`, or of removing it if `is_added` is false. A
     /// change that the planner completes on another node, such as by removing a different voter, is kept.
-    pub(super) fn undoes(mut self, group: GroupId, node: NodeId, is_added: bool) -> Option<String> {
+    pub(crate) fn undoes(mut self, group: GroupId, node: NodeId, is_added: bool) -> Option<String> {
         let voters = &self.groups.get(&group)?.voters;
         if voters.contains(&node) == is_added {
             return None;
@@ -30,7 +30,7 @@ impl Placement {
 
 impl MetaGroup {
     /// Like [`Placement::undoes`]. A removed voter returns as a learner, since every node has a replica.
-    pub(super) fn undoes(mut self, node: NodeId, is_added: bool) -> Option<String> {
+    pub(crate) fn undoes(mut self, node: NodeId, is_added: bool) -> Option<String> {
         if self.voters.contains(&node) == is_added {
             return None;
         }
@@ -43,7 +43,7 @@ impl MetaGroup {
         (last == opposite).then(|| reason.to_owned())
     }
 
-    pub(super) fn apply_vote_change(&mut self, change: VoteChange) {
+    pub(crate) fn apply_vote_change(&mut self, change: VoteChange) {
         let (node, from, to) = match change {
             VoteChange::Promote(node) => (node, &mut self.caught_up, &mut self.voters),
             VoteChange::Demote(node) => (node, &mut self.voters, &mut self.caught_up),
@@ -54,7 +54,7 @@ impl MetaGroup {
 }
 
 /// Predicts the fate of migrating `slots` to the group `to`.
-pub(super) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: GroupId) -> Option<String> {
+pub(crate) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: GroupId) -> Option<String> {
     let moved = slots.without(&metadata.table().slots_of(to));
     let slots = metadata.table().with(slots, to).ranges().to_vec();
     let after = ClusterMetadata { slots, ..metadata.clone() };

@@ -55,7 +55,7 @@ impl MetaGroup {
     }
 
     /// Returns the promotions that give the group its missing voters, with their reasons.
-    pub(super) fn promotions(mut self) -> impl Iterator<Item = (NodeId, &'static str)> {
+    pub(crate) fn promotions(mut self) -> impl Iterator<Item = (NodeId, &'static str)> {
         std::iter::from_fn(move || match self.next_change()? {
             (change @ VoteChange::Promote(node), TOO_FEW_VOTERS) => {
                 self.apply_vote_change(change);

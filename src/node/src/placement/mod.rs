@@ -16,10 +16,8 @@
 //!
 //! The number of groups follows the number of nodes ([`groups_for`]). It never decreases, so it cannot flap.
 
-pub(crate) mod load_stats;
-mod manual_changes;
+pub(crate) mod manual_changes;
 mod meta_voters;
-pub(crate) mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -56,7 +54,7 @@ pub(crate) enum NodeTrust {
 }
 
 impl NodeTrust {
-    fn is_lost(self) -> bool {
+    pub(crate) fn is_lost(self) -> bool {
         matches!(self, Self::Lost | Self::Replaced)
     }
 }
@@ -135,7 +133,7 @@ pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
 impl Placement {
     /// Returns the number of groups to which the cluster should grow, or `None` if it has enough or must heal first.
     /// With `has_new_node`, a single additional node does not count: it may be replacing one that is about to leave.
-    fn grown_groups(&self, has_new_node: bool) -> Option<usize> {
+    pub(crate) fn grown_groups(&self, has_new_node: bool) -> Option<usize> {
         let nodes = self.nodes.keys().filter(|&&node| self.is_stable(node)).count();
         let may_be_replacement = has_new_node && nodes == self.groups.len().max(self.replication_factor) + 1;
         let total = groups_for(nodes, self.replication_factor);
@@ -146,7 +144,7 @@ impl Placement {
         is_healthy.then_some(total)
     }
 
-    fn replica_move(&self) -> Option<Move> {
+    pub(crate) fn replica_move(&self) -> Option<Move> {
         self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
     }
 
@@ -195,7 +193,7 @@ impl Placement {
         Some(node)
     }
 
-    fn trust(&self, node: NodeId) -> NodeTrust {
+    pub(crate) fn trust(&self, node: NodeId) -> NodeTrust {
         // A node that left the cluster does not come back.
         self.nodes.get(&node).map_or(NodeTrust::Lost, |node| node.trust)
     }
@@ -347,7 +345,7 @@ impl Placement {
 
     /// Returns leadership transfers that balance the leader load over stable nodes, as far as their replicas
     /// allow. At most [`LEADERS_MOVED_MAX`] at a time.
-    fn leader_moves(&self) -> Vec<Move> {
+    pub(crate) fn leader_moves(&self) -> Vec<Move> {
         if self.groups.len() == 1 {
             return self.first(Self::lead_from_sentinel_master).into_iter().collect();
         }
@@ -459,11 +457,11 @@ impl Uptime {
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
     }
 
-    fn is_new(&self, now_ms: u64, replace_after_ms: u64) -> bool {
+    pub(crate) fn is_new(&self, now_ms: u64, replace_after_ms: u64) -> bool {
         self.is_up && now_ms.saturating_sub(self.since_ms) < replace_after_ms
     }
 
-    fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
+    pub(crate) fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
         !self.is_up && now_ms.saturating_sub(self.since_ms) >= replace_after_ms
     }
 }

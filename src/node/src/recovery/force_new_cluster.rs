@@ -9,12 +9,13 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use quorate_base::{GroupId, NodeId};
 use raft_store::recovery;
-pub use raft_store::recovery::ReplicaEnd;
 
 use super::OfflineNode;
-use crate::metadata::META_GROUP;
-use crate::metadata::store::metadata_in;
-use crate::storage::identity::{IdentityFile, random_id};
+use crate::meta_group::store::metadata_in;
+use crate::metadata::{META_GROUP, random_id};
+use crate::storage::identity::IdentityFile;
+
+pub use raft_store::recovery::ReplicaEnd;
 
 /// The data of a stopped node from which a new cluster is forced after quorum loss.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ use quorate_state::map::SlotSet;
 use tokio::time::timeout;
 
 use crate::limits::ADMIN_RPC_TIMEOUT;
+use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::slot_ring::SlotTable;
 use crate::storage::Storage;
 

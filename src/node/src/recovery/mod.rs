@@ -4,7 +4,6 @@
 pub mod force_new_cluster;
 pub(crate) mod forced_start;
 pub mod lost_wal;
-mod snapshot_repair;
 
 use std::path::{Path, PathBuf};
 

@@ -18,10 +18,10 @@ use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, de
 use quorate_state::map::{Lookup, ValuePart};
 
 use super::Requests;
-use crate::cluster::quotas::group_quota;
 use crate::limits::{
     MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
 };
+use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 

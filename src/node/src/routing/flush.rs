@@ -14,7 +14,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use super::keyspace::QueryRange;
-use super::router::partly_applied;
+use crate::errors::partly_applied;
 use crate::limits::ROUTE_PAUSE;
 use crate::{Requests, Scope};
 

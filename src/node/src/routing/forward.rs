@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::router::{left, millis_until};
+use crate::deadline::{left, millis_until};
 use crate::limits::{FORWARDED_DEADLINES_WITHIN, FORWARDED_QUEUED_MAX};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};

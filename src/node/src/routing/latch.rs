@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::Requests;
-use super::router::{Attempt, attempt_of, left, millis_until, queue_full, should_reroute, wait_deadline};
+use super::router::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
+use crate::deadline::{deadline_in, left, millis_until};
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::rpc::{Declined, Forwarded};
 use crate::txn::contention_timeout;
@@ -153,7 +154,7 @@ impl Requests {
             replica.latches().release(id);
             return respond(Ok(()));
         }
-        let deadline = rpc::server::deadline(timeout_ms);
+        let deadline = deadline_in(timeout_ms);
         let ticket = match self.latch_local(holder, group, id, &keys, deadline).await {
             Ok(ticket) => ticket,
             Err(declined) => return respond(Err(declined)),

@@ -17,13 +17,13 @@ use quorate_group::{Batch, Contended, LeadershipProof, ProposeError, ReadIndexEr
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_net::transport::CallError;
 use quorate_state::command::{Rejection, Replies, Reply};
-use quorate_util::outcome::Outcome;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
 use super::large_command::staged_batch;
+use crate::deadline::{left, millis_until};
 use crate::limits::{
     KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX,
     REQUEST_ROUND_TRIPS, ROUTE_PAUSE,
@@ -380,18 +380,10 @@ fn record_forwarded(started: Instant) {
     trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
 
-pub(crate) fn left(deadline: Instant) -> Duration {
-    deadline.saturating_duration_since(Instant::now())
-}
-
 /// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would otherwise
 /// have to report an unknown outcome.
 pub(super) fn wait_deadline(deadline: Instant) -> Instant {
     deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
-}
-
-pub(crate) fn millis_until(deadline: Instant) -> u64 {
-    left(deadline).as_millis() as u64
 }
 
 fn declined(group: GroupId, bytes: usize, deadline: Instant, error: ProposeError) -> Declined {
@@ -437,16 +429,6 @@ pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
     let detail = format!("the key's slot is migrating to or from group {group}; try again");
     let error = Error::not_applied(ErrorKind::Moving, detail).group(group);
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
-}
-
-/// Marks an error as not applied, because it occurred before anything was written.
-pub(crate) fn nothing_written(error: Error) -> Error {
-    Error { outcome: Some(Outcome::NotApplied), ..error }
-}
-
-/// Marks the outcome as unknown, because other parts of the request may have been applied.
-pub(crate) fn partly_applied(error: Error) -> Error {
-    Error { outcome: Some(Outcome::Unknown), ..error }
 }
 
 pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Requests;
-use super::router::nothing_written;
+use crate::errors::nothing_written;
 use crate::limits::{STAGED_CHUNKS_IN_FLIGHT, STAGING_PROGRESS_TIMEOUT};
 use crate::txn::resolver::DecidedTxn;
 

@@ -15,7 +15,7 @@ use quorate_state::map::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::routing::router::millis_until;
+use crate::deadline::millis_until;
 
 /// A key to read, or a reference to one.
 pub(crate) trait ToRead: Borrow<Key> + Serialize + Clone + Send + Sync {}

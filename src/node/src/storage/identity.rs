@@ -2,7 +2,8 @@
 //! other.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -10,10 +11,9 @@ use anyhow::{Context as _, bail, ensure};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
-use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::BootstrapPlan;
+use crate::metadata::{BootstrapPlan, random_id};
 
 const FILE: &str = "node.json";
 /// The data directory's format version. Also increased when the commands in the log change their meaning,
@@ -207,10 +207,6 @@ fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
          that wrote it, or replace the node with an empty one"
     );
     Ok(serde_json::from_slice(bytes)?)
-}
-
-pub(crate) fn random_id() -> String {
-    format!("{:032x}", random::bits128())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub(crate) mod identity;
 mod memory_charge;
 mod replica_registry;
 pub mod snapshot_policy;
+pub(crate) mod snapshot_repair;
 mod snapshot_scheduler;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
 pub(crate) use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
-pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
+pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};

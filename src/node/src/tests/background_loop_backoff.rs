@@ -13,8 +13,8 @@ use quorate_group::simulation_probe::Role;
 
 use super::simulated::{Cluster, Simulated};
 use crate::limits::RECONCILE_INTERVAL;
+use crate::meta_group::store::MetadataChange;
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataChange;
 
 /// The simulated time over which attempts are counted.
 const WHILE: Duration = Duration::from_secs(20);

@@ -9,7 +9,8 @@ use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Trans
 
 use super::fakes::{DEAD_ADDR, SingleNode, any_local_addr};
 use super::harness::until;
-use crate::rpc::{JsonResponse, ProbeResponse};
+use crate::admin_requests::JsonResponse;
+use crate::membership::bootstrap::ProbeResponse;
 use crate::{Node, rpc};
 
 /// A node that was removed without knowing it: it claims membership but cannot admit other nodes.

@@ -18,9 +18,10 @@ use tokio::time::Instant;
 use super::fakes::{key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::operation_tracker::new_operation;
+use crate::admin_requests::GroupChange;
 use crate::limits::OPERATION_POLL;
-use crate::{GroupChange, Node, Read, ReadOk, Scope};
+use crate::metadata::new_operation;
+use crate::{Node, Read, ReadOk, Scope};
 
 const COUNTERS: usize = 40;
 /// How much earlier a migrated key may expire, in ms.

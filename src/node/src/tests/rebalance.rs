@@ -10,10 +10,10 @@ use quorate_common::config::Config;
 use tokio::time::Instant;
 
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::operation_tracker::new_operation;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::{ClusterMetadata, META_GROUP};
-use crate::{GroupChange, Node};
+use crate::Node;
+use crate::admin_requests::GroupChange;
+use crate::meta_group::store::MetadataChange;
+use crate::metadata::{ClusterMetadata, META_GROUP, new_operation};
 
 fn heals(config: &mut Config) {
     (config.rebalance, config.replace_after) = (true, 2_000);

@@ -6,8 +6,9 @@ use quorate_common::config::read_consistency::Consistency;
 
 use super::fakes::{key, within};
 use super::harness::*;
+use crate::Node;
+use crate::admin_requests::GroupChange;
 use crate::storage::IdentityFile;
-use crate::{GroupChange, Node};
 
 /// Changes a group's members, and waits until that is done.
 async fn change(node: &Node, group: GroupId, change: GroupChange) {

@@ -11,9 +11,9 @@ use quorate_group::{Batch, GroupQuery};
 
 use super::fakes::within;
 use super::harness::*;
-use crate::GroupChange;
+use crate::admin_requests::{AdminRequest, GroupChange};
 use crate::metadata::META_GROUP;
-use crate::rpc::{AdminRequest, GroupRead};
+use crate::rpc::GroupRead;
 
 /// Only the leader knows which voters are healthy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -41,13 +41,14 @@ use resolver::DecidedTxn;
 use staged_writes::{StagedWrites, has_staged_value};
 use tokio::time::{Instant, sleep_until};
 
+use crate::errors::nothing_written;
 use crate::limits::{
     CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX, EXTENDED_ATTEMPTS_MAX, REQUEST_TIMEOUT_DEFAULT, TXN_LARGE_BYTES,
 };
 use crate::routing::Requests;
 use crate::routing::fetch::Fetched;
 use crate::routing::large_command::unstaged_bytes_max;
-use crate::routing::router::{moving, nothing_written, should_reroute};
+use crate::routing::router::{moving, should_reroute};
 use crate::rpc::GroupRead;
 use crate::{Latches, Read, ReadOk, WriteOk};
 

@@ -20,12 +20,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Attempt, GroupReplies, GroupShare, Locking, contention_timeout};
 use crate::WriteOk;
+use crate::deadline::left;
 use crate::limits::{
     PIPELINE_COMBINED_BYTES_MAX, PIPELINE_COMBINED_COMMANDS_MAX, PIPELINE_COMBINED_TIME_MIN,
     PIPELINE_ROUND_MAX,
 };
 use crate::routing::Requests;
-use crate::routing::router::left;
 
 /// A round lasts until all clones of this are dropped, which is when its keys are unlocked. A message on the channel
 /// reports that a segment has committed separately.

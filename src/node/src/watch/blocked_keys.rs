@@ -18,10 +18,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
 use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 pub(crate) struct BlockedKeys {

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::GroupId;
-use quorate_base::key::NamespaceId;
-use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_group::{EntryEvents, KeyEventFeed};
 use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
@@ -159,16 +157,6 @@ impl Publisher<'_> {
 }
 
 impl ClusterMetadata {
-    pub(crate) fn has_keyspace_events(&self) -> bool {
-        self.settings
-            .values()
-            .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.is_enabled()))
-    }
-
-    pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
-        self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
-    }
-
     fn publishes(&self, event: &KeyEvent) -> bool {
         let events = self.key_events_of(event.key.namespace());
         events.has(event.class.letter()) && (events.has('K') || events.has('E'))

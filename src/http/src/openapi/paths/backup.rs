@@ -3,7 +3,8 @@
 use quorate_common::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QuotaExceeded, UnknownNamespace,
 };
-use quorate_node::backup::repository::{BackupHead, BackupSchedule};
+use quorate_node::BackupSchedule;
+use quorate_node::backup_repository::BackupHead;
 use serde_json::{Value, json};
 
 use crate::handlers::backup::ImportedView;

@@ -1,44 +1,28 @@
 //! Leader discovery for groups without a local replica. Cluster-aware clients need this information (`CLUSTER
 //! SLOTS`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_base::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
+use quorate_base::GroupId;
 
+use crate::admin::AdminClient;
+use crate::admin_requests::{LedGroup, leader_of};
 use crate::limits::LEADERS_INTERVAL;
-use crate::metadata::store::MetadataStore;
-use crate::placement::load_stats::GroupLoads;
+use crate::load_stats::GroupLoads;
+use crate::meta_group::store::MetadataStore;
 use crate::routing::Requests;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
-/// A group that the responding node leads.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LedGroup {
-    pub(crate) group: GroupId,
-    pub(crate) term: u64,
-    /// The number of operations in the last history period, or `None` if the node has led for less than one
-    /// period.
-    pub(crate) operations: Option<u64>,
-    /// The size of the group's map in bytes.
-    pub(crate) bytes: u64,
-    pub(crate) voters: BTreeSet<NodeId>,
-    /// Whether the leader has lost contact with a majority, and therefore cannot commit.
-    pub(crate) lacks_quorum: bool,
-}
-
 pub(crate) struct LeaderDiscovery {
-    pub(super) storage: Arc<Storage>,
-    pub(super) requests: Arc<Requests>,
-    pub(super) metadata: Arc<MetadataStore>,
-    pub(super) admin: Arc<AdminClient>,
-    pub(super) loads: Arc<GroupLoads>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    pub(crate) loads: Arc<GroupLoads>,
 }
 
 impl LeaderDiscovery {
-    pub(super) fn led_groups(&self) -> Vec<LedGroup> {
+    pub(crate) fn led_groups(&self) -> Vec<LedGroup> {
         let leading = self.storage.replicas.all().into_iter().filter(|replica| replica.leads());
         let led = leading.filter_map(|replica| {
             let (term, _) = replica.status().leadership_seen()?;
@@ -96,18 +80,10 @@ impl LeaderDiscovery {
     }
 }
 
-/// Returns a group's leader from the nodes' reports. If several claim it, the highest term wins.
-pub(crate) fn leader_of(
-    group: GroupId,
-    responses: &BTreeMap<NodeId, Vec<LedGroup>>,
-) -> Option<(NodeId, &LedGroup)> {
-    let all = responses.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
-    let leading = all.filter(|(_, led)| led.group == group);
-    leading.max_by_key(|(_, led)| led.term)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

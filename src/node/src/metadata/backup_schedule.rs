@@ -3,7 +3,6 @@
 use quorate_common::api_types::{BackupState, BackupStatus};
 use serde::{Deserialize, Serialize};
 
-use super::BackupStorage;
 use crate::limits::{BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX};
 
 /// The schedule of automatic backups.
@@ -43,6 +42,30 @@ fn default_full_every_ms() -> u64 {
 }
 
 impl BackupSchedule {
+    /// Validates the intervals and times. The error is a message for the user.
+    pub fn check_times(&self) -> Result<(), String> {
+        let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
+        if self.every_ms < shortest {
+            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
+        }
+        if self.keep_ms == 0 {
+            return Err("the retention period (--keep, keep_ms) must be at least 1 ms, got 0; use a period such as 7d".into());
+        }
+        if self.full_every_ms == 0 {
+            return Err("the interval between full backups (--full-every, full_every_ms) must be at least 1 ms, got 0; \
+                 to take only full backups, set it to half the backup interval".into());
+        }
+        let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
+        if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
+            return Err("backup intervals and retention must be at most 100 years".into());
+        }
+        let times = [self.since_ms, self.last_ms, self.failed_ms];
+        if times.iter().flatten().chain(&self.untested_nodes).any(|&number| i64::try_from(number).is_err()) {
+            return Err("since_ms, last_ms, failed_ms or untested_nodes is out of range; omit them, because the cluster sets them".into());
+        }
+        Ok(())
+    }
+
     /// Returns whether the next backup is due.
     pub fn is_due(&self, now_ms: u64) -> bool {
         // The failure may have been recorded by a node whose clock is ahead.
@@ -73,35 +96,6 @@ impl BackupSchedule {
             (BackupState::Ok, last)
         };
         BackupStatus { state, detail }
-    }
-
-    /// Validates the schedule. The error is a message for the user.
-    pub fn check(&self) -> Result<(), String> {
-        let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
-        if self.every_ms < shortest {
-            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
-        }
-        if self.keep_ms == 0 {
-            return Err("the retention period (--keep, keep_ms) must be at least 1 ms, got 0; use a period such as 7d".into());
-        }
-        if self.full_every_ms == 0 {
-            return Err("the interval between full backups (--full-every, full_every_ms) must be at least 1 ms, got 0; \
-                 to take only full backups, set it to half the backup interval".into());
-        }
-        let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
-        if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
-            return Err("backup intervals and retention must be at most 100 years".into());
-        }
-        let times = [self.since_ms, self.last_ms, self.failed_ms];
-        if times.iter().flatten().chain(&self.untested_nodes).any(|&number| i64::try_from(number).is_err()) {
-            return Err("since_ms, last_ms, failed_ms or untested_nodes is out of range; omit them, because the cluster sets them".into());
-        }
-        let storage = BackupStorage::new(&self.location).map_err(|error| error.to_string())?;
-        // Any node may take the backup, and each has its own working directory.
-        if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
-            return Err(format!("the backup directory must be an absolute path, got {}", self.location));
-        }
-        Ok(())
     }
 }
 
@@ -138,7 +132,7 @@ mod tests {
     #[test]
     fn zero_retention_and_zero_full_interval_are_rejected() {
         let check = |keep_ms, full_every_ms| {
-            BackupSchedule { location: "/backups".into(), keep_ms, full_every_ms, ..hourly() }.check()
+            BackupSchedule { location: "/backups".into(), keep_ms, full_every_ms, ..hourly() }.check_times()
         };
         assert_eq!(check(1, 1), Ok(()));
         assert!(check(0, 1).unwrap_err().contains("keep_ms) must be at least 1 ms, got 0"));

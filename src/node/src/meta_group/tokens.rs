@@ -19,15 +19,13 @@ use quorate_state::map::Lookup;
 use quorate_util::{clock, random};
 use tokio::time::sleep;
 
-use super::store::{parse, to_json, tokens_key};
+use crate::errors::{conflict, nothing_written};
 use crate::limits::{
     META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL,
     TOKENS_RETRY,
 };
-use crate::membership::conflict;
-use crate::metadata::store::MetadataStore;
+use crate::meta_group::store::{MetadataStore, parse, to_json, tokens_key};
 use crate::routing::Requests;
-use crate::routing::router::nothing_written;
 
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]

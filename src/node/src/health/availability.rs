@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_base::NodeId;
 use tokio::time::{Instant, sleep};
 
+use crate::admin::AdminClient;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 pub(crate) struct Availability {
@@ -20,7 +20,7 @@ pub(crate) struct Availability {
 }
 
 impl Availability {
-    pub(super) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
         Self { storage, requests, admin, is_unavailable: AtomicBool::new(false) }
     }
 

@@ -7,7 +7,6 @@ mod local;
 mod reader;
 #[cfg(feature = "s3")]
 mod s3;
-mod schedule;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -19,9 +18,8 @@ use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 use quorate_common::namespace::NamespaceSettings;
 pub use reader::{BackupKeys, OpenBackup};
-pub use schedule::BackupSchedule;
 use serde::{Deserialize, Serialize};
-pub use storage::{BackupStorage, DamagedBackup, StoredBackup};
+pub use storage::{BackupStorage, DamagedBackup, StoredBackup, check_schedule};
 pub use writer::{SavedBackup, expired, save, save_observed};
 
 /// Why a backup cannot be written or read.

@@ -14,15 +14,13 @@ use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
 use quorate_state::map::TtlPolicies;
 use tokio::time::Instant;
 
-use super::ClusterMetadata;
-use super::functions::Functions;
-use super::store::MetadataChange;
-use super::tokens::Tokens;
 use crate::Scope;
+use crate::errors::{conflict, nothing_written, partly_applied};
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use crate::membership::conflict;
-use crate::metadata::store::MetadataStore;
-use crate::routing::router::{nothing_written, partly_applied};
+use crate::meta_group::functions::Functions;
+use crate::meta_group::store::{MetadataChange, MetadataStore};
+use crate::meta_group::tokens::Tokens;
+use crate::metadata::ClusterMetadata;
 use crate::routing::{KeyCount, Requests};
 
 const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
@@ -317,8 +315,8 @@ fn view(metadata: &ClusterMetadata, id: NamespaceId, count: KeyCount) -> Namespa
 mod tests {
     use quorate_common::namespace::EvictionPolicy;
 
-    use super::super::tests::bootstrap;
     use super::*;
+    use crate::metadata::tests::bootstrap;
 
     #[test]
     fn ids_are_not_reused_and_invalid_names_are_rejected() {

@@ -12,9 +12,9 @@ use quorate_util::clock::wall_ms;
 use tokio::time::Instant;
 
 use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
-use crate::metadata::store::{MetadataChange, MetadataStore};
-use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
-use crate::storage::{Storage, random_id};
+use crate::meta_group::store::{MetadataChange, MetadataStore};
+use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
+use crate::storage::Storage;
 
 /// Length of the operation id prefix that identifies the process that started the operation.
 const RUN_ID_CHARS: usize = 16;
@@ -30,7 +30,7 @@ pub struct Operations {
 }
 
 impl Operations {
-    pub(super) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
         Self { storage, metadata, run_id: random_id()[..RUN_ID_CHARS].to_owned(), seen: Mutex::default() }
     }
 
@@ -211,29 +211,5 @@ impl Operations {
     pub async fn list(&self) -> Result<Vec<Operation>> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         Ok(metadata.operations)
-    }
-}
-
-pub(crate) fn new_operation(
-    by: NodeId,
-    kind: &str,
-    group: Option<GroupId>,
-    node: Option<NodeId>,
-) -> Operation {
-    let now_ms = wall_ms();
-    Operation {
-        id: random_id(),
-        kind: kind.to_owned(),
-        group,
-        node,
-        by: Some(by),
-        state: OperationState::Running,
-        detail: "in progress".to_owned(),
-        slots_moved: None,
-        slots_total: None,
-        reason: None,
-        error: None,
-        started_ms: now_ms,
-        updated_ms: now_ms,
     }
 }

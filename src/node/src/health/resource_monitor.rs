@@ -11,14 +11,14 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use tokio::time::Instant;
 
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
 use crate::limits::{
     LEADERSHIP_TRANSFER_TIMEOUT, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
     MEMORY_RELEASE_DIVISOR, OPERATION_POLL, PEER_DISKS_INTERVAL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 pub(crate) struct NodeMonitor {
@@ -28,7 +28,7 @@ pub(crate) struct NodeMonitor {
 }
 
 impl NodeMonitor {
-    pub(super) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
         Self { storage, requests, admin }
     }
 
@@ -89,7 +89,7 @@ impl NodeMonitor {
     }
 
     /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
-    pub(super) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
+    pub(crate) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
         if self.stays_impaired(transferee, &self.storage.replica(group)?.status().voters()).await {
             let detail = format!(
                 "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \

@@ -13,11 +13,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::local_copy::MetadataReceiver;
-use super::{ClusterMetadata, META_GROUP};
+use crate::errors::nothing_written;
 use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
+use crate::metadata::local_copy::MetadataReceiver;
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::routing::Requests;
-use crate::routing::router::nothing_written;
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
 

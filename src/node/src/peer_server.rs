@@ -1,7 +1,6 @@
 //! The peer RPC server, which dispatches each request to the component that handles it.
 
 use std::sync::Weak;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -9,14 +8,13 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_common::trace::RequestTrace;
 use quorate_group::{NeedsSnapshot, ReadIndexRequest, wire};
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use tokio::task::coop::unconstrained;
-use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-use super::Applicant;
-use super::admin::AdminHandler as _;
+use crate::admin::AdminHandler as _;
+use crate::deadline::deadline_in;
+use crate::membership::bootstrap::Applicant;
 use crate::{NodeInner, rpc};
 
 /// Passes the requests of peers to the node, as long as the node exists.
@@ -140,7 +138,7 @@ impl NodeInner {
         let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
         let (requests, span) = (self.requests.clone(), span_of(trace, from)?);
         let work = async move {
-            let outcome = requests.propose_local(group, batch, deadline(timeout_ms)).await;
+            let outcome = requests.propose_local(group, batch, deadline_in(timeout_ms)).await;
             responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
         };
         tokio::spawn(work.instrument(span));
@@ -151,7 +149,7 @@ impl NodeInner {
         let (trace, read) = rpc::traced(body, rpc::read)?;
         let (requests, span) = (self.requests.clone(), span_of(trace, from)?);
         let work = async move {
-            let outcome = requests.read_from_replica(&read, deadline(read.timeout_ms)).await;
+            let outcome = requests.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
             responder.send(requests.encode_for_peer(read, outcome).await);
         };
         tokio::spawn(work.instrument(span));
@@ -200,10 +198,6 @@ fn respond_json<T: serde::Serialize>(
 
 fn span_of(trace: Option<Bytes>, from: CallOrigin) -> Result<Span, DecodeError> {
     trace.map_or(Ok(Span::none()), |trace| Ok(RequestTrace::received(trace, from.node)?.span().clone()))
-}
-
-pub(crate) fn deadline(timeout_ms: u64) -> Instant {
-    Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
 }
 
 #[cfg(test)]

@@ -17,26 +17,26 @@ use quorate_net::transport::{Health, PeerLink, PeerState, Route};
 use quorate_util::clock;
 use tokio::time::Instant;
 
-use super::availability::Availability;
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::health::availability::Availability;
 use crate::limits::{LINK_BROKEN_AFTER, VIEW_TIMEOUT};
 use crate::membership::change_error;
-use crate::metadata::store::MetadataStore;
+use crate::meta_group::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {
-    pub(super) availability: Arc<Availability>,
-    pub(super) storage: Arc<Storage>,
-    pub(super) requests: Arc<Requests>,
-    pub(super) metadata: Arc<MetadataStore>,
-    pub(super) admin: Arc<AdminClient>,
+    pub(crate) availability: Arc<Availability>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
     /// This node's advertised addresses.
-    pub(super) me: NodeSpec,
-    pub(super) security: Security,
+    pub(crate) me: NodeSpec,
+    pub(crate) security: Security,
 }
 
 impl Status {
@@ -278,7 +278,7 @@ impl Status {
         self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
     }
 
-    pub(super) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
+    pub(crate) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {
             return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));

@@ -15,9 +15,10 @@ use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply
 use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::{Instant, sleep};
 
+use crate::errors::{nothing_written, partly_applied};
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
-use crate::routing::router::{moving, nothing_written, partly_applied, should_reroute};
+use crate::routing::router::{moving, should_reroute};
 use crate::routing::staging::rejected;
 use crate::txn::contention_timeout;
 use crate::{Consistency, Read};

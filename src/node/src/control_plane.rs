@@ -1,16 +1,6 @@
 //! Cluster management, composed of components that own their state. Each uses only components created before
 //! it in [`Cluster::new`]. The only exception is an admin request, which may address this node.
 
-mod availability;
-pub(crate) mod key_stats;
-pub(crate) mod leader_discovery;
-pub(crate) mod metrics_history;
-pub(crate) mod operation_tracker;
-pub(crate) mod quotas;
-mod reconcile;
-mod resource_monitor;
-pub(crate) mod status;
-
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,33 +14,33 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use self::availability::Availability;
-use self::key_stats::KeyReports;
-use self::leader_discovery::LeaderDiscovery;
-use self::metrics_history::MetricsHistory;
-use self::operation_tracker::Operations;
-use self::quotas::Quotas;
-use self::reconcile::Reconciler;
-use self::resource_monitor::NodeMonitor;
-use self::status::Status;
+use crate::admin::{AdminClient, AdminHandler, json_response};
+use crate::admin_requests::{AdminRequest, JsonResponse};
 use crate::backup::Backups;
+use crate::deadline::deadline_in;
+use crate::health::availability::Availability;
+use crate::health::key_stats::KeyReports;
+use crate::health::metrics_history::MetricsHistory;
+use crate::health::resource_monitor::NodeMonitor;
+use crate::health::status::Status;
+use crate::leader_discovery::LeaderDiscovery;
 use crate::limits::{SLOW_LOG_SHARED_MAX, TXNS_PAUSE_MAX};
+use crate::load_stats::GroupLoads;
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::replica_gc::ReplicaGc;
 use crate::membership::{Membership, change_error};
-use crate::metadata::functions::Functions;
-use crate::metadata::namespaces::Namespaces;
-use crate::metadata::scripts::Scripts;
-use crate::metadata::store::MetadataStore;
-use crate::metadata::tokens::Tokens;
+use crate::meta_group::functions::Functions;
+use crate::meta_group::namespaces::Namespaces;
+use crate::meta_group::scripts::Scripts;
+use crate::meta_group::store::MetadataStore;
+use crate::meta_group::tokens::Tokens;
 use crate::migration::Migration;
-use crate::placement::load_stats::GroupLoads;
-use crate::placement::rebalance::Rebalancer;
+use crate::operations::Operations;
+use crate::quotas::Quotas;
+use crate::rebalance::Rebalancer;
+use crate::reconcile::Reconciler;
 use crate::routing::Requests;
-use crate::rpc::admin::{AdminClient, AdminHandler, json_response};
-use crate::rpc::server::deadline;
-use crate::rpc::{AdminRequest, JsonResponse};
 use crate::sentinel::Sentinel;
 use crate::storage::Storage;
 use crate::watch::blocked_keys::BlockedKeys;
@@ -304,13 +294,13 @@ impl Cluster {
             AdminRequest::Transfer { group, to, timeout_ms } => {
                 self.monitor.check_transferee(group, to).await?;
                 let moved =
-                    self.storage.replica(group)?.members().transfer_to(to, deadline(timeout_ms)).await;
+                    self.storage.replica(group)?.members().transfer_to(to, deadline_in(timeout_ms)).await;
                 json_response(&moved.map_err(|error| change_error(group, error))?)
             }
             AdminRequest::Snapshot { group, timeout_ms } => {
                 let replica = self.storage.replica(group)?;
                 let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
-                let taken = replica.snapshots().take(deadline(timeout_ms)).await;
+                let taken = replica.snapshots().take(deadline_in(timeout_ms)).await;
                 let last = taken.map_err(|error| change_error(group, error))?;
                 self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
                 json_response(&last)

@@ -17,15 +17,15 @@ use quorate_state::map::{KeySummary, Position};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, BIG_KEYS_RESPONSE_DIVISOR, BIG_KEYS_STEP_ENTRIES, HOT_KEYS_PER_NODE, HOT_KEYS_TIMEOUT,
     REPORTED_KEY_BYTES_MAX, REPORTED_KEYS_MAX, VIEW_TIMEOUT,
 };
+use crate::meta_group::namespaces::display_name;
 use crate::metadata::ClusterMetadata;
-use crate::metadata::namespaces::display_name;
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 /// One of a node's most accessed keys: its position as a number, its accesses and its description.
@@ -33,7 +33,7 @@ type HotKey = (u64, KeyAccesses, ReportedKey);
 
 /// The result of one step of the search for big keys.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct BigKeysStep {
+pub(crate) struct BigKeysStep {
     keys: Vec<ReportedKey>,
     /// The position from which to continue, or `None` at the end of the group.
     next: Option<Position>,
@@ -41,9 +41,9 @@ pub(super) struct BigKeysStep {
 
 /// The reports on the keys of the whole cluster.
 pub struct KeyReports {
-    pub(super) storage: Arc<Storage>,
-    pub(super) requests: Arc<Requests>,
-    pub(super) admin: Arc<AdminClient>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) admin: Arc<AdminClient>,
 }
 
 impl KeyReports {
@@ -127,13 +127,13 @@ impl KeyReports {
         Ok(join_all(calls).await.into_iter().flatten().flatten().reduce(KeyAccesses::merged))
     }
 
-    pub(super) fn own_accesses(&self, position: Position) -> Option<KeyAccesses> {
+    pub(crate) fn own_accesses(&self, position: Position) -> Option<KeyAccesses> {
         let stats = &self.storage.replicas.deps().key_stats;
         stats.accesses(position, stats.now_s())
     }
 
     /// Returns this node's most accessed keys, except those that no longer exist.
-    pub(super) fn own_hot_keys(&self) -> Result<Vec<HotKey>> {
+    pub(crate) fn own_hot_keys(&self) -> Result<Vec<HotKey>> {
         let metadata = self.requests.require_metadata()?;
         let stats = &self.storage.replicas.deps().key_stats;
         let describe = |(position, accesses): (Position, KeyAccesses)| {
@@ -145,7 +145,7 @@ impl KeyReports {
         Ok(stats.hottest(HOT_KEYS_PER_NODE, stats.now_s()).into_iter().filter_map(describe).collect())
     }
 
-    pub(super) fn big_keys_step(
+    pub(crate) fn big_keys_step(
         &self,
         group: GroupId,
         from: Position,

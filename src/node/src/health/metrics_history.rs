@@ -16,19 +16,16 @@ use quorate_common::metrics::REQUEST_BUCKETS_US;
 use quorate_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, KnownPeriods};
 use crate::limits::{
     HISTORY_COPY_DELAY, HISTORY_COPY_REPLICAS_MAX, HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT,
 };
-use crate::placement::load_stats::GroupLoads;
+use crate::load_stats::GroupLoads;
 use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
-
-/// For each node, the ends of the first and the last of its periods that the requester has, in ms.
-pub(crate) type KnownPeriods = BTreeMap<NodeId, (u64, u64)>;
 
 /// What one node recorded for one period.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,7 +47,7 @@ pub struct MetricsHistory {
 }
 
 impl MetricsHistory {
-    pub(super) fn new(
+    pub(crate) fn new(
         storage: Arc<Storage>,
         requests: Arc<Requests>,
         admin: Arc<AdminClient>,
@@ -98,7 +95,7 @@ impl MetricsHistory {
         }
     }
 
-    pub(super) fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
+    pub(crate) fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
         self.periods.lock().missing_from(known)
     }
 

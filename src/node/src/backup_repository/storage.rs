@@ -7,9 +7,11 @@ use quorate_state::backup::{BackupFrame, BackupReader};
 use quorate_util::redact::{has_credentials, redact_url};
 
 use super::local::{DirReader, DirWriter};
+use super::{BackupHead, BackupResult, BackupStorageError, local};
+use crate::metadata::backup_schedule::BackupSchedule;
+
 #[cfg(feature = "s3")]
 use super::s3::{Bucket, BucketReader, BucketWriter};
-use super::{BackupHead, BackupResult, BackupStorageError, local};
 
 const EXTENSION: &str = ".quorate";
 const BUCKET: &str = "s3://";
@@ -250,4 +252,18 @@ impl StorageWriter {
             Self::Bucket(object) => object.abort().await,
         }
     }
+}
+
+/// Validates a schedule and its location.
+///
+/// # Errors
+/// A message for the user.
+pub fn check_schedule(schedule: &BackupSchedule) -> Result<(), String> {
+    schedule.check_times()?;
+    let storage = BackupStorage::new(&schedule.location).map_err(|error| error.to_string())?;
+    // Any node may take the backup, and each has its own working directory.
+    if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
+        return Err(format!("the backup directory must be an absolute path, got {}", schedule.location));
+    }
+    Ok(())
 }

@@ -14,8 +14,8 @@ use crate::limits::{
     SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_TOKEN_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
     SCRIPTS_PER_TOKEN_MAX,
 };
+use crate::meta_group::store::MetadataStore;
 use crate::metadata::META_GROUP;
-use crate::metadata::store::MetadataStore;
 use crate::storage::Storage;
 
 /// The namespace of the scripts in the meta group. Clients cannot reach it.

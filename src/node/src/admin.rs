@@ -15,13 +15,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::cluster::leader_discovery::LedGroup;
+use crate::admin_requests::{AdminRequest, JsonResponse, LedGroup};
+use crate::deadline::left;
+use crate::errors::nothing_written;
 use crate::limits::{ADMIN_RPC_TIMEOUT, LEADERS_INTERVAL, ROUTE_PAUSE, VIEW_TIMEOUT};
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
-use crate::routing::router::{left, nothing_written};
 use crate::rpc;
-use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::Storage;
 
 /// Executes the admin requests that are addressed to this node.

@@ -1,4 +1,4 @@
-//! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
+//! The memory quotas of groups.
 //!
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
 //! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
@@ -6,122 +6,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
-use quorate_group::{FrequencyChunk, Group, GroupNamespaceQuota, GroupQuotas};
-use tokio::time::timeout;
+use quorate_group::{Group, GroupNamespaceQuota, GroupQuotas};
 
-use crate::limits::{RECONCILE_INTERVAL, SHARE_TOLERANCE_DIVISOR, log_memory_max};
+use crate::limits::{SHARE_TOLERANCE_DIVISOR, log_memory_max};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataStore;
-use crate::routing::Requests;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
-use crate::storage::Storage;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
-pub(crate) struct Quotas {
-    pub(super) storage: Arc<Storage>,
-    pub(super) requests: Arc<Requests>,
-    pub(super) metadata: Arc<MetadataStore>,
-    pub(super) admin: Arc<AdminClient>,
-}
-
-impl Quotas {
-    pub(crate) async fn enforce(self: Arc<Self>) {
-        let mut changed = self.metadata.subscribe();
-        let this = &*self;
-        for iteration in 0.. {
-            let metadata = self.metadata.get();
-            if let Some(metadata) = &metadata {
-                self.requests.rates.set(metadata.rates());
-                let has_loaders = metadata.settings.values().any(|settings| settings.loader.is_some());
-                self.requests.has_loaders.store(has_loaders, Ordering::Relaxed);
-            }
-            let others = self.requests.memory_max.lock().clone();
-            let memory_max =
-                others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
-            let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
-            let groups: Vec<_> = self.storage.data_groups().collect();
-            let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();
-            let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
-                // Under constant writes a group never finishes evicting, and must not block the others.
-                let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(quotas)).await;
-                this.report_reads(&group).await;
-            });
-            let enforcements: Vec<_> = enforcements.collect();
-            let round = async {
-                join_all(enforcements).await;
-                self.exchange_frequencies(&groups, iteration).await;
-                tokio::time::sleep(RECONCILE_INTERVAL).await;
-            };
-            tokio::select! {
-                () = round => {}
-                _ = changed.changed() => {}
-            }
-        }
-    }
-
-    /// Background task that frees the memory of invalidated keys.
-    pub(crate) async fn remove_invalidated(self: Arc<Self>) {
-        loop {
-            let groups: Vec<_> = self.storage.data_groups().collect();
-            join_all(groups.iter().map(|group| group.quotas().remove_invalidated())).await;
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
-        }
-    }
-
-    /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
-    /// do not count as idle.
-    async fn report_reads(&self, group: &Arc<Group>) {
-        let report = group.quotas().evict_idle().await;
-        if report.is_empty() {
-            return;
-        }
-        let admin = self.admin.clone();
-        let group = group.clone();
-        // Spawned because a metadata change cancels the current round, which must not lose the report.
-        tokio::spawn(async move {
-            let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
-            let is_delivered = match group.status().leader() {
-                Some(leader) => admin.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
-                None => false,
-            };
-            if !is_delivered {
-                group.quotas().record_report_lost(&report);
-            }
-        });
-    }
-
-    /// Exchanges access frequencies with the leader of one group, so that a future leader knows which keys
-    /// are hot. Successive iterations cycle through the groups and through the chunks of each group's data.
-    async fn exchange_frequencies(&self, groups: &[Arc<Group>], iteration: usize) {
-        let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
-        let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
-        let (Some(chunk), Some(leader)) =
-            (group.quotas().frequency_chunk(iteration / followed.len()), group.status().leader())
-        else {
-            return;
-        };
-        let request = AdminRequest::Frequencies { group: group.id(), chunk };
-        // On failure, the chunk is sent again in a later iteration.
-        if let Ok(Some(merged)) =
-            self.admin.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
-        {
-            group.quotas().merge_frequencies(&merged);
-        }
-    }
-}
-
 /// The data for computing each group's share of the cluster's memory.
-struct Shares<'a> {
+pub(crate) struct Shares<'a> {
     metadata: &'a ClusterMetadata,
     slots: BTreeMap<GroupId, u64>,
     /// For each node, the memory available for keys and the number of slots it stores.
@@ -130,7 +29,7 @@ struct Shares<'a> {
 
 impl<'a> Shares<'a> {
     /// Computes the memory shares. `memory_max` has each node's memory limit, where known.
-    fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
+    pub(crate) fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
         let mut slots: BTreeMap<GroupId, u64> = BTreeMap::new();
         for range in &metadata.slots {
             *slots.entry(range.group).or_default() += u64::from(range.last - range.first) + 1;
@@ -145,7 +44,7 @@ impl<'a> Shares<'a> {
     }
 
     /// Returns the quotas of this node's groups, adjusted to the memory that they use.
-    fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
+    pub(crate) fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
         let mut all: Vec<_> =
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
         let usage: Vec<_> =

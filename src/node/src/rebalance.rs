@@ -18,22 +18,20 @@ use quorate_state::map::SlotSpan;
 use quorate_util::clock::{boot_ms, wall_ms};
 use tokio::time::{Instant, sleep};
 
-use crate::GroupChange;
-use crate::cluster::leader_discovery::leader_of;
-use crate::cluster::operation_tracker::Operations;
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, GroupChange, leader_of};
+use crate::errors::nothing_written;
 use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
+use crate::load_stats::GroupLoads;
 use crate::membership::{Membership, is_transient, unknown_node};
-use crate::metadata::store::{MetadataChange, MetadataStore};
+use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::migration::Migration;
-use crate::placement::load_stats::GroupLoads;
+use crate::operations::Operations;
 use crate::placement::manual_changes::undoes_slot_move;
 use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
-use crate::routing::router::nothing_written;
-use crate::rpc::AdminRequest;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
@@ -630,7 +628,7 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::operation_tracker::new_operation;
+    use crate::metadata::new_operation;
     use crate::metadata::tests::bootstrap;
 
     /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the

@@ -15,34 +15,34 @@ use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::cluster::operation_tracker::Operations;
+use crate::admin::AdminClient;
 use crate::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, RECONCILE_INTERVAL};
 use crate::membership::Membership;
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::replica_gc::ReplicaGc;
-use crate::metadata::store::MetadataStore;
+use crate::meta_group::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::migration::Migration;
-use crate::placement::rebalance::Rebalancer;
+use crate::operations::Operations;
 use crate::placement::{MetaGroup, NodeTrust, VoteChange};
+use crate::rebalance::Rebalancer;
 use crate::recovery::forced_start::finish_forced_recovery;
-use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 pub(crate) struct Reconciler {
-    pub(super) storage: Arc<Storage>,
-    pub(super) metadata: Arc<MetadataStore>,
-    pub(super) admin: Arc<AdminClient>,
-    pub(super) operations: Arc<Operations>,
-    pub(super) membership: Arc<Membership>,
-    pub(super) bootstrap: Arc<Bootstrap>,
-    pub(super) addresses: Arc<AddressDiscovery>,
-    pub(super) replica_gc: Arc<ReplicaGc>,
-    pub(super) migration: Arc<Migration>,
-    pub(super) rebalancer: Arc<Rebalancer>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) addresses: Arc<AddressDiscovery>,
+    pub(crate) replica_gc: Arc<ReplicaGc>,
+    pub(crate) migration: Arc<Migration>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
     /// A signal that starts the next round of reconciliation early.
-    pub(super) reconcile_soon: Arc<Notify>,
+    pub(crate) reconcile_soon: Arc<Notify>,
 }
 
 impl Reconciler {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 
-use crate::cluster::leader_discovery::LedGroup;
+use crate::admin_requests::LedGroup;
 use crate::placement::GroupLoad;
 
 /// Operation counts of groups, per history period.
