@@ -10,7 +10,7 @@ use std::path::Path;
 use quorate_checker::failover::ClientRequest;
 use quorate_checker::history::{Operation, Outcome};
 use quorate_common::config::Config;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -244,7 +244,7 @@ impl Cluster {
 
     /// The most chunks of large values that any node has staged now.
     pub(crate) fn staged_chunks(&self) -> u64 {
-        self.machines.values().filter_map(Machine::node).map(Node::staged_chunks).max().unwrap_or(0)
+        self.machines.values().filter_map(Machine::node).map(ClusterNode::staged_chunks).max().unwrap_or(0)
     }
 
     /// Numbers of machines for which `which` holds.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
-use quorate_node::{Node, Read};
+use quorate_node::{ClusterNode, Read};
 use quorate_state::command::{Command, Condition, Content, Expiry, Set};
 use quorate_state::map::ValuePart;
 use rand::Rng;
@@ -105,19 +105,19 @@ impl EvictionWorkload {
     }
 }
 
-async fn change(node: &Node, settings: &NamespaceSettings) {
+async fn change(node: &ClusterNode, settings: &NamespaceSettings) {
     let change = node.namespaces().change("7", |own| *own = settings.clone());
     // The result is irrelevant.
     let _ = tokio::time::timeout(REQUEST_TIMEOUT, change).await;
 }
 
-async fn read(node: &Node, keys: Vec<Key>) {
+async fn read(node: &ClusterNode, keys: Vec<Key>) {
     let read =
         |key| Read { key, consistency: Consistency::Lease, max_staleness: None, part: ValuePart::Full };
     node.read_many(keys.into_iter().map(read).collect(), Instant::now() + REQUEST_TIMEOUT).await;
 }
 
-async fn write(node: &Node, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: LastWrites) {
+async fn write(node: &ClusterNode, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: LastWrites) {
     let expiry = ttl_ms.map_or(Expiry::Default, Expiry::JitteredMs);
     let condition =
         if ttl_ms.is_some_and(|ttl_ms| ttl_ms % 2 == 0) { Condition::Absent } else { Condition::None };

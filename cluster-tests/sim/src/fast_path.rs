@@ -8,7 +8,7 @@ use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_common::trace::Protocol;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::command::{Command, Get, Reply, SimpleSet};
 use quorate_state::map::{KeyRef, ValuePart};
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ type Operations = [(String, Input)];
 /// Executes operations at one node through the requested API, falling back to the general API if it does not
 /// support them.
 pub(crate) async fn execute_via(
-    node: &Node,
+    node: &ClusterNode,
     operations: Vec<(String, Input)>,
     timeout: Duration,
     (api, near): (ApiPath, NodeNearCache),
@@ -43,7 +43,7 @@ pub(crate) async fn execute_via(
 
 /// Executes operations through the fast paths. Returns `None` if they do not cover all of them.
 async fn execute_fast_path(
-    node: &Node,
+    node: &ClusterNode,
     operations: &Operations,
     timeout: Duration,
 ) -> Option<Vec<OperationResult>> {
@@ -52,7 +52,7 @@ async fn execute_fast_path(
 }
 
 /// Reads, all of one consistency.
-async fn get(node: &Node, operations: &Operations) -> Option<Vec<OperationResult>> {
+async fn get(node: &ClusterNode, operations: &Operations) -> Option<Vec<OperationResult>> {
     let (name, input) = operations.first()?;
     let reads = node.confirm_reads(keys(operations), read(name, input).consistency).await?;
     let mut seen = Vec::new();
@@ -66,7 +66,7 @@ async fn get(node: &Node, operations: &Operations) -> Option<Vec<OperationResult
 
 /// Reads the local replica and validates the result. Returns `None` if a key has changed.
 async fn read_as_script(
-    node: &Node,
+    node: &ClusterNode,
     operations: &Operations,
     timeout: Duration,
 ) -> Option<Vec<OperationResult>> {
@@ -79,7 +79,7 @@ async fn read_as_script(
 
 /// Reads through the log.
 async fn read_in_transaction(
-    node: &Node,
+    node: &ClusterNode,
     operations: &Operations,
     timeout: Duration,
 ) -> Option<Vec<OperationResult>> {
@@ -96,7 +96,7 @@ async fn read_in_transaction(
 }
 
 /// Sets values that never expire.
-async fn set(node: &Node, operations: &Operations, timeout: Duration) -> Option<Vec<OperationResult>> {
+async fn set(node: &ClusterNode, operations: &Operations, timeout: Duration) -> Option<Vec<OperationResult>> {
     let value = |(_, input): &(String, Input)| match input {
         Input::Set { value, ttl_ms: None } => Some(Bytes::copy_from_slice(value.as_bytes())),
         _ => None,

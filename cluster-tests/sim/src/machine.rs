@@ -12,7 +12,7 @@ use quorate_base::key::Key;
 use quorate_base::simulation;
 use quorate_base::simulation::TestRng;
 use quorate_common::config::Config;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_snapshots::fault_injection::{FaultySnapshots, FlushFault};
 use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;
@@ -168,7 +168,7 @@ impl Machine {
     }
 
     /// The node, once the process has started it; also while it is stopped.
-    pub(crate) fn node(&self) -> Option<&Node> {
+    pub(crate) fn node(&self) -> Option<&ClusterNode> {
         self.process()?.node()
     }
 
@@ -193,7 +193,7 @@ impl Machine {
     }
 
     /// Spawns a task on the node, if there is one.
-    pub(crate) fn spawn<F>(&self, work: impl FnOnce(Node) -> F)
+    pub(crate) fn spawn<F>(&self, work: impl FnOnce(ClusterNode) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_client::{Client, NearCache, NearCacheOptions, NearRead};
 use quorate_http::NodeInProcess;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 
 use crate::request::{OperationResult, is_read};
 
@@ -22,7 +22,7 @@ impl NodeNearCache {
     /// Reads keys through the cache. Returns `None` unless all operations are local reads.
     pub(crate) async fn execute(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         operations: &[(String, Input)],
         timeout: Duration,
     ) -> Option<Vec<OperationResult>> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_common::api_types::ReadyView;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_node::simulation::{Parts, wal_options};
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{LogSteps, SharedLog};
@@ -20,8 +20,8 @@ const PAUSE_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// One run of a node, from start to exit.
 pub(crate) struct Process {
-    node: Option<Node>,
-    starting: oneshot::Receiver<anyhow::Result<Node>>,
+    node: Option<ClusterNode>,
+    starting: oneshot::Receiver<anyhow::Result<ClusterNode>>,
     steps: LogSteps,
     log: SharedLog,
     failed: Option<String>,
@@ -47,13 +47,13 @@ impl Process {
         let http = config.http;
         runtime.spawn(async move {
             // The receiver is gone if the process was killed in the meantime.
-            let _ = sender.send(Node::start_simulated(config, http, parts).await);
+            let _ = sender.send(ClusterNode::start_simulated(config, http, parts).await);
         });
         Ok(Self { node: None, starting, steps, log, failed: None, near: NodeNearCache::default(), runtime })
     }
 
     /// The node, once it has started.
-    pub(crate) fn node(&self) -> Option<&Node> {
+    pub(crate) fn node(&self) -> Option<&ClusterNode> {
         self.node.as_ref()
     }
 
@@ -89,7 +89,7 @@ impl Process {
 
     /// The reason why the process exited, if it has.
     pub(crate) fn exit_reason(&self) -> Option<String> {
-        self.failed.clone().or_else(|| self.node.as_ref()?.failure())
+        self.failed.clone().or_else(|| self.node.as_ref()?.storage().failure())
     }
 
     /// Completes the sync in progress.

@@ -15,7 +15,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_node::{
-    Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Node, Read, lock_key,
+    ClusterNode, Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Read, lock_key,
 };
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
@@ -183,11 +183,11 @@ fn read(name: &str) -> Read {
 }
 
 /// Reads a key through the cache.
-async fn fetch(node: &Node, index: usize, duration: Duration, shared: &Shared) {
+async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Shared) {
     let (name, least) = (FETCHED[index], shared.lock().floors[index]);
     let (within, refresh) = (Duration::from_millis(LEASE_MS), Duration::ZERO);
     let request = FillOptions { lease_ttl: within, wait_until: Instant::now() + within, refresh };
-    let found = node.read_or_fill(read(name), request, Instant::now() + REQUEST_TIMEOUT).await;
+    let found = node.fill_leases().read_or_fill(read(name), request, Instant::now() + REQUEST_TIMEOUT).await;
     match found {
         Ok((found, _)) if found.entry.is_some() => {
             let value = found.entry.and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok());
@@ -205,14 +205,14 @@ async fn fetch(node: &Node, index: usize, duration: Duration, shared: &Shared) {
             let (key, value, expiry) = (key(name), fetched.to_string().into(), Expiry::Never);
             let set = Set { key, value, content, expiry, condition: Condition::None };
             // Later reads check the result.
-            let _ = node.write_filled(set, token, Instant::now() + REQUEST_TIMEOUT).await;
+            let _ = node.fill_leases().write_filled(set, token, Instant::now() + REQUEST_TIMEOUT).await;
         }
         _ => {}
     }
 }
 
 /// Updates the origin database and invalidates the cached key.
-async fn invalidate(node: &Node, index: usize, method: u32, shared: &Shared) {
+async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shared) {
     let (name, deadline) = (FETCHED[index], Instant::now() + REQUEST_TIMEOUT);
     let value = {
         let mut shared = shared.lock();
@@ -235,11 +235,11 @@ async fn invalidate(node: &Node, index: usize, method: u32, shared: &Shared) {
 }
 
 /// Appends to a log under a lock, often after the lock has expired.
-async fn write_under_lock(node: &Node, owner: u64, duration: Duration) {
+async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
     let Ok(lock) = lock_key(NAMESPACE, b"job") else { return };
     let (ttl_ms, wait_until, owner) = (LEASE_MS, Instant::now(), owner.to_string());
     let request = LockAcquisition { key: lock.clone(), owner, ttl_ms, wait_until };
-    let taken = node.acquire_lock(&request, Instant::now() + REQUEST_TIMEOUT).await;
+    let taken = node.locks().acquire(&request, Instant::now() + REQUEST_TIMEOUT).await;
     let Ok(LockResult::Acquired(grant)) = taken else { return };
     sleep(duration).await;
     let (suffix, content) = (Bytes::from(format!("{} ", grant.fence)), Content::Text);
@@ -247,11 +247,14 @@ async fn write_under_lock(node: &Node, owner: u64, duration: Duration) {
         Append { key: key("log"), suffix, content, len_max: LOG_BYTES_MAX, condition: Condition::None };
     let fence = Fence { lock, number: grant.fence };
     // The final check of the log covers the result.
-    let _ = node.write_fenced(vec![Command::Append(append)], &fence, Instant::now() + REQUEST_TIMEOUT).await;
+    let _ = node
+        .locks()
+        .write_fenced(vec![Command::Append(append)], &fence, Instant::now() + REQUEST_TIMEOUT)
+        .await;
 }
 
 /// Sends an increment with an idempotency key, possibly as a retry.
-async fn count(node: &Node, number: usize, shared: &Shared) {
+async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
     let incr = Incr { key: key("hits"), by: 1, init: Some(0), condition: Condition::None };
     let request = IdempotencyKey { caller: String::new(), name: number.to_string().into(), arguments: None };
     let done = node.write_idempotent(Command::Incr(incr), &request, Instant::now() + REQUEST_TIMEOUT).await;
@@ -260,7 +263,7 @@ async fn count(node: &Node, number: usize, shared: &Shared) {
     }
 }
 
-async fn final_read(node: &Node, shared: &Shared) {
+async fn final_read(node: &ClusterNode, shared: &Shared) {
     let reads = ["hits", "log"].map(read).to_vec();
     let found: Result<Vec<_>, _> =
         node.read_many(reads, Instant::now() + REQUEST_TIMEOUT).await.into_iter().collect();

@@ -11,7 +11,7 @@ use quorate_checker::write_loss_window::AcknowledgedWrite;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::limits::ASYNC_LAG_MAX;
-use quorate_node::{Node, Read};
+use quorate_node::{ClusterNode, Read};
 use quorate_state::command::{Reply, SimpleSet};
 use quorate_state::map::ValuePart;
 use rand::rngs::StdRng;
@@ -165,7 +165,7 @@ fn key(called_ns: u64) -> Key {
         .expect("keys of a simulation are short")
 }
 
-async fn write_and_read(node: Node, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
+async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
     let set = SimpleSet { key: (&key).into(), value: &Bytes::new() };
     let written =
         node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();

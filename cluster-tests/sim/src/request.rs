@@ -9,7 +9,7 @@ use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
 use quorate_common::config::read_consistency::Consistency as Fresh;
 use quorate_common::error::Error;
-use quorate_node::{Node, Read, ReadOk, WriteOk};
+use quorate_node::{ClusterNode, Read, ReadOk, WriteOk};
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch,
 };
@@ -62,7 +62,7 @@ pub(crate) fn is_read(input: &Input) -> bool {
 
 /// Executes operations at one node as one batch. They must be all reads or all writes.
 pub(crate) async fn execute(
-    node: Node,
+    node: ClusterNode,
     operations: Vec<(String, Input)>,
     timeout: Duration,
 ) -> Vec<OperationResult> {

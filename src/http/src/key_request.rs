@@ -7,7 +7,9 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Verb};
-use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Node, Read, ReadOk, lock_key};
+use quorate_node::{
+    ClusterNode, Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Read, ReadOk, lock_key,
+};
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
@@ -45,7 +47,7 @@ pub(crate) enum ReadOutcome {
 
 impl KeyRequest {
     /// Parses and authorises a key request. `known` lists query parameters allowed besides `timeout`.
-    pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
+    pub(crate) fn parse(node: &ClusterNode, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
         let data_path = key_path::parse_request(parts)?;
@@ -62,7 +64,7 @@ impl KeyRequest {
     }
 
     /// Returns a redirect to the leader, if the client requested one and another node is the leader.
-    pub(crate) fn redirect(&self, node: &Node, parts: &Parts) -> Result<Option<Response>> {
+    pub(crate) fn redirect(&self, node: &ClusterNode, parts: &Parts) -> Result<Option<Response>> {
         match parts.headers.get(ROUTE).map(HeaderValue::as_bytes) {
             None | Some(b"forward") => return Ok(None),
             Some(b"redirect") => {}
@@ -91,10 +93,10 @@ impl KeyRequest {
                 app.node.write_idempotent(command.clone(), name, self.deadline).await?
             }
             (Some(fence), None, None, _) => {
-                app.node.write_fenced(vec![command.clone()], fence, self.deadline).await?
+                app.node.locks().write_fenced(vec![command.clone()], fence, self.deadline).await?
             }
             (None, Some(token), None, Command::Set(set)) if condition == Condition::None => {
-                app.node.write_filled(set.clone(), token, self.deadline).await?
+                app.node.fill_leases().write_filled(set.clone(), token, self.deadline).await?
             }
             (_, Some(_), ..) => {
                 return Err(bad_request(
@@ -123,7 +125,8 @@ impl KeyRequest {
         }
         let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
         self.caller.check_command(&command)?;
-        let result = app.node.write_absent(&self.target.key, ttl_ms, self.fill, self.deadline).await?;
+        let result =
+            app.node.fill_leases().write_absent(&self.target.key, ttl_ms, self.fill, self.deadline).await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 }
@@ -140,8 +143,9 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
     let fill_request = fill_lease::parse_fill_options(&request.query)?;
     let mut loaded = LoadedKey::Unchanged;
-    if fill_request.is_none() && app.node.has_loader(request.target.key.namespace()) {
-        let mut results = app.node.load(std::slice::from_ref(&request.target.key), request.deadline).await;
+    if fill_request.is_none() && app.node.read_through().has_loader(request.target.key.namespace()) {
+        let mut results =
+            app.node.read_through().load(std::slice::from_ref(&request.target.key), request.deadline).await;
         loaded = results.pop().unwrap_or(Ok(loaded))?;
         if loaded != LoadedKey::Unchanged {
             // A local replica may not have applied the loaded value yet.
@@ -153,7 +157,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         Some((fill, wait)) => {
             // A fill lease blocks other readers, so it requires write permission.
             request.caller.check_key(Verb::Write, &request.target.key)?;
-            app.node.read_or_fill(read, fill, request.deadline + wait).await?
+            app.node.fill_leases().read_or_fill(read, fill, request.deadline + wait).await?
         }
     };
     // All uncached values share one version, so an ETag cannot validate the client's copy.
@@ -168,7 +172,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
     }
 }
 
-pub(crate) fn resolve_key(node: &Node, namespace: String, user_key: &[u8]) -> Result<NamespacedKey> {
+pub(crate) fn resolve_key(node: &ClusterNode, namespace: String, user_key: &[u8]) -> Result<NamespacedKey> {
     let number = node.namespace(&namespace)?;
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;

@@ -8,7 +8,7 @@
 //! panics, and bodies, headers and connections have named [`limits`]. A request that is rejected here never
 //! reached the node, so its outcome is `not_applied`.
 //!
-//! Handlers parse requests, call the [`quorate_node::Node`] and encode responses. They contain no cache logic
+//! Handlers parse requests, call the [`quorate_node::ClusterNode`] and encode responses. They contain no cache logic
 //! and know nothing of Raft.
 
 #![forbid(unsafe_code)]
@@ -45,7 +45,7 @@ pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
 pub use openapi::openapi;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_node::{Node, Starting};
+use quorate_node::{ClusterNode, Starting};
 pub use response::{entry_json, write_exported};
 pub use value_encoding::json_value;
 
@@ -66,7 +66,7 @@ struct StartupState {
 /// Handler state once the node has started.
 #[derive(Debug, Clone)]
 struct AppState {
-    node: Node,
+    node: ClusterNode,
     metrics: Arc<metrics::HttpMetrics>,
 }
 

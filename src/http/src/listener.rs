@@ -25,7 +25,7 @@ use quorate_net::admission::{Admission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_net::listener::{accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
-use quorate_node::{Node, Starting};
+use quorate_node::Starting;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -239,7 +239,7 @@ async fn handle_request(
     }
     let mut response = routes.current().handle(Request::from_parts(parts, body), addr).await;
     // Closing an idle connection later would race with the client's next request.
-    if routes.starting.node().is_some_and(Node::is_draining) {
+    if routes.starting.node().is_some_and(|node| node.storage().is_draining()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response.map(|body| charge_response(body, account)))

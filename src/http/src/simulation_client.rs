@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tower::ServiceExt as _;
 
 use crate::{AppState, router};
@@ -26,7 +26,7 @@ impl fmt::Debug for NodeInProcess {
 
 impl NodeInProcess {
     /// Creates a client for a started node.
-    pub fn new(node: Node) -> Self {
+    pub fn new(node: ClusterNode) -> Self {
         Self(router(AppState { node, metrics: Arc::default() }))
     }
 }

@@ -26,22 +26,6 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         chunk: FrequencyChunk,
     },
-    /// Waits at the leader, for a limited time, until one of these stored keys has an element for a blocked
-    /// client. The durations are the times since the client blocked and since it last tried.
-    AwaitElements {
-        group: GroupId,
-        keys: Vec<Vec<u8>>,
-        waited_ms: u64,
-        tried_ms: u64,
-        /// The client's node, and its number for this wait.
-        wait: (NodeId, u64),
-    },
-    /// Ends an `AwaitElements` whose client no longer waits.
-    CancelWait {
-        group: GroupId,
-        keys: Vec<Vec<u8>>,
-        wait: (NodeId, u64),
-    },
     PauseTxns {
         ms: u64,
     },

@@ -5,64 +5,77 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
-use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowRequest};
-use quorate_group::WaitingTime;
+use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
 use quorate_net::auth::Authenticator;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_net::tls::Security;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
-use crate::admin_requests::AdminRequest;
-use crate::deadline::millis_until;
-use crate::limits::SLOW_LOG_TIMEOUT;
+use crate::meta_group::store::MetadataStore;
+use crate::read_through::Loaders;
+use crate::routing::Requests;
+use crate::storage::Storage;
 use crate::{
-    Backups, Bootstrap, Functions, ImportCounts, KeyCount, Membership, MemoryUsage, MetricsHistory,
-    Migration, Namespaces, Node, Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts,
-    Sentinel, Status, StopError, Tokens, WatchCursor, WatchSpec, Watcher, WriteOk,
+    BlockedKeys, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node, NodeInner,
+    Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, Tokens, Watches, WriteOk,
 };
 
 impl Node {
-    /// Makes readiness checks fail from now on, in preparation for shutdown.
-    pub fn drain(&self) {
-        self.inner.storage.drain();
+    /// Builds the data plane of a node. The caller serves peers with [`Self::serve_peer`], and runs the background tasks.
+    pub fn new(
+        storage: Storage,
+        security: Security,
+        authenticator: Authenticator,
+        client_memory: Arc<ClientMemory>,
+    ) -> Self {
+        let storage = Arc::new(storage);
+        let config = storage.config.clone();
+        let authenticator = Arc::new(authenticator);
+        let requests = Arc::new(Requests::new(config.clone(), storage.clone()));
+        let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
+        let tokens = Arc::new(Tokens::new(requests.clone(), metadata_store.clone(), authenticator.clone()));
+        let functions = Arc::new(Functions::new(metadata_store.clone()));
+        let inner = NodeInner {
+            namespaces: Namespaces::new(
+                requests.clone(),
+                metadata_store.clone(),
+                tokens.clone(),
+                functions.clone(),
+            ),
+            scripts: Scripts::new(storage.clone(), metadata_store.clone()),
+            watches: Watches::new(requests.clone()),
+            blocked_keys: BlockedKeys::new(storage.clone(), requests.clone()),
+            resp_bridge: Arc::new(RespBridge::new(requests.clone())),
+            slow_log: SlowLog::new(config.id, config.slow_log, config.log_keys),
+            loaders: Loaders::default(),
+            metrics_sources: Mutex::default(),
+            storage,
+            requests,
+            metadata_store,
+            tokens,
+            functions,
+            authenticator,
+            security,
+            client_memory,
+        };
+        Self { inner: Arc::new(inner) }
     }
 
-    /// Transfers all leaderships, stops every group and flushes the log. The node serves no requests
-    /// afterwards.
-    pub async fn shutdown(&self) {
-        if let Err(error) = self.shutdown_by(Instant::now() + 2 * REQUEST_TIMEOUT_MAX).await {
-            tracing::error!(%error, "the node did not shut down cleanly");
-        }
-    }
-
-    /// Like [`Self::shutdown`], but waits only until `deadline`.
-    ///
-    /// # Errors
-    /// If a component is still running at the deadline. The error names it.
-    pub async fn shutdown_by(&self, deadline: Instant) -> std::result::Result<(), StopError> {
-        self.inner.stop_by(deadline).await
-    }
-
-    /// Waits for a fatal failure, such as a disk error or rejection by the cluster, and returns the reason.
-    pub async fn failed(&self) -> String {
-        let mut failure = self.inner.storage.failure.subscribe();
-        let failed = failure.wait_for(Option::is_some).await;
-        failed.ok().and_then(|why| why.clone()).unwrap_or_default()
-    }
-
-    /// Returns the reason for the node's fatal failure, if there was one.
-    pub fn failure(&self) -> Option<String> {
-        self.inner.storage.failure.borrow().clone()
+    /// Drops what the protocol adapters have registered, because it refers to the node.
+    pub fn detach_adapters(&self) {
+        self.inner.metrics_sources.lock().clear();
+        self.inner.resp_bridge.close();
     }
 
     /// Returns the id of this node.
@@ -92,19 +105,6 @@ impl Node {
     /// Returns the group that owns a key according to the local slot table.
     pub fn group_of(&self, key: &Key) -> Result<GroupId> {
         self.inner.requests.group_of(key.slot())
-    }
-
-    /// Returns the leader of a key's group and its HTTP address, for redirects. Returns `None` if no leader
-    /// is known, or the leader is unresponsive.
-    pub fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
-        let group = self.inner.requests.group_of(key.slot()).ok()?;
-        let own = self.inner.storage.replicas.get(group).and_then(|replica| replica.status().leader());
-        let leader = own.or_else(|| self.inner.requests.known_leader(group))?;
-        if self.inner.requests.is_unresponsive(leader) {
-            return None;
-        }
-        let http = self.inner.requests.metadata()?.nodes.get(&leader)?.http.clone();
-        Some((leader, http))
     }
 
     /// Executes one write on the leader of the key's group.
@@ -230,16 +230,6 @@ impl Node {
         found
     }
 
-    /// Waits until one of the keys probably has an element to pop. The client has been blocked since `since`
-    /// and last tried at `tried`. Wakeups can be spurious, so the caller must retry in a loop.
-    pub async fn await_elements(&self, keys: &[Key], since: Instant, tried: Instant) {
-        self.inner
-            .cluster
-            .blocked_keys
-            .await_elements(keys, WaitingTime { since, last_attempt: tried })
-            .await;
-    }
-
     /// Returns whether the keys belong to more than one group according to the local slot table.
     pub fn spans_groups(&self, keys: &[Key]) -> bool {
         let group_of = |key: &Key| self.inner.requests.group_of(key.slot()).ok();
@@ -274,16 +264,6 @@ impl Node {
         let page = self.inner.requests.scan(scan, prefix, deadline).await;
         self.inner.requests.operations.scanned(consistency, page.is_err());
         page
-    }
-
-    /// Starts watching keys, either from now or from a cursor obtained on any node.
-    pub fn watch(&self, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
-        self.inner.requests.watch(watch, cursor)
-    }
-
-    /// Returns whether the node is preparing to shut down.
-    pub fn is_draining(&self) -> bool {
-        self.inner.storage.is_draining()
     }
 
     /// Returns the number of keys in each namespace that has any. Expired keys count until they are removed,
@@ -342,69 +322,6 @@ impl Node {
         self.inner.requests.random_key(namespace, scope, deadline).await
     }
 
-    /// Returns the group time now, in ms, as this node estimates it, or 0 if it has no replica of the group.
-    pub fn time_of(&self, group: GroupId) -> u64 {
-        self.inner.storage.replicas.get(group).map_or(0, |replica| replica.now_ms())
-    }
-
-    /// Returns whether this node has a replica of a group.
-    pub fn has_replica(&self, group: GroupId) -> bool {
-        self.inner.storage.replicas.get(group).is_some()
-    }
-
-    /// Returns whether this node leads a group, as far as it knows.
-    pub fn leads(&self, group: GroupId) -> bool {
-        self.inner.storage.leads(group)
-    }
-
-    /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
-    pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
-        self.inner.cluster.metadata.check_group(group)?;
-        let timeout_ms = millis_until(deadline);
-        let request = AdminRequest::Snapshot { group, timeout_ms };
-        self.inner.cluster.admin.call_leader(group, &request, deadline).await
-    }
-
-    /// Returns the random cluster id, or `None` if the node has not joined a cluster.
-    pub fn cluster_id(&self) -> Option<String> {
-        self.inner.storage.cluster_id()
-    }
-
-    /// Returns the memory used by this node's maps and log, in bytes, as last measured.
-    pub fn memory_bytes(&self) -> u64 {
-        self.inner.storage.memory_bytes()
-    }
-
-    /// Returns a breakdown of this node's memory.
-    pub fn memory_usage(&self) -> MemoryUsage {
-        self.inner.storage.memory_usage()
-    }
-
-    /// Returns whether this node's disk is too full for client writes.
-    pub fn is_disk_full(&self) -> bool {
-        self.inner.storage.disk.state().full.is_some()
-    }
-
-    /// Returns whether this node has been able to serve none of the data groups for the request timeout.
-    pub fn is_unavailable(&self) -> bool {
-        self.inner.cluster.availability.is_unavailable()
-    }
-
-    /// Returns the number of data groups that have a replica on this node, and how many of them it leads.
-    pub fn replicas_and_leaderships(&self) -> [usize; 2] {
-        let storage = &self.inner.storage;
-        [storage.data_groups().count(), storage.data_groups().filter(|group| group.leads()).count()]
-    }
-
-    /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
-    pub fn is_out_of_memory(&self) -> bool {
-        if self.memory_bytes() < self.config().memory_max {
-            return false;
-        }
-        let mut led = self.inner.storage.data_groups().filter(|group| group.leads()).peekable();
-        led.peek().is_some() && led.all(|group| group.quotas().are_known() && !group.quotas().can_evict())
-    }
-
     /// Returns the number of keyspace hits and misses for this node's clients.
     pub fn hits_and_misses(&self) -> [u64; 2] {
         self.inner.requests.lookups.counts()
@@ -417,16 +334,6 @@ impl Node {
         self.inner.requests.lookups.add(hits as u64, misses as u64);
     }
 
-    /// Returns the total number of keys that have expired in this node's groups since they were created.
-    pub fn expired_keys(&self) -> u64 {
-        self.inner.storage.data_groups().map(|group| group.map().read().stats().expired_total).sum()
-    }
-
-    /// Returns the total number of keys evicted from this node's groups.
-    pub fn evicted_keys(&self) -> u64 {
-        self.inner.storage.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
-    }
-
     /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged. `None` stands
     /// for all namespaces.
     pub fn syncs_writes(&self, namespace: Option<NamespaceId>) -> bool {
@@ -434,16 +341,6 @@ impl Node {
             Some(namespace) => metadata.replication_of(namespace) == ReplicationMode::Sync,
             None => !metadata.defers_syncs(),
         })
-    }
-
-    /// Returns the smallest voter count among this node's data groups, or 1 if it has none.
-    pub fn voters_min(&self) -> usize {
-        self.inner
-            .storage
-            .data_groups()
-            .map(|group| group.status().view(false).summary.voters.len())
-            .min()
-            .unwrap_or(1)
     }
 
     /// Returns the authenticator. Adapters must authorise each request with it before calling any other
@@ -469,74 +366,104 @@ impl Node {
         sources.iter().fold(own, |text, collect| text + &collect())
     }
 
-    /// Returns the component that reports the state of this node and of the cluster.
-    pub fn status(&self) -> &Status {
-        &self.inner.cluster.status
+    /// Returns the data groups that this node knows.
+    pub fn data_groups(&self) -> Vec<GroupId> {
+        self.inner
+            .requests
+            .metadata()
+            .map(|metadata| metadata.groups.keys().copied().collect())
+            .unwrap_or_default()
     }
 
-    /// Returns the component that chooses and reports the Sentinel master.
-    pub fn sentinel(&self) -> &Sentinel {
-        &self.inner.cluster.sentinel
+    /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
+    pub fn has_failed(&self, node: NodeId) -> bool {
+        self.inner.requests.has_failed(node)
+    }
+
+    /// Returns the leader of a key's group and its HTTP address, for redirects. Returns `None` if no leader
+    /// is known, or the leader is unresponsive.
+    pub fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
+        self.inner.requests.leader_of(key)
+    }
+
+    /// Returns the replicas, the disk and the memory of this node.
+    pub fn storage(&self) -> &Arc<Storage> {
+        &self.inner.storage
+    }
+
+    /// Returns the router, for requests to a specific group.
+    pub(crate) fn requests(&self) -> &Arc<Requests> {
+        &self.inner.requests
+    }
+
+    /// Returns the component that reads and writes the cluster metadata.
+    pub(crate) fn metadata_store(&self) -> &Arc<MetadataStore> {
+        &self.inner.metadata_store
+    }
+
+    /// Returns the TLS settings.
+    pub fn security(&self) -> &Security {
+        &self.inner.security
+    }
+
+    /// Returns the accounting of client buffers.
+    pub fn client_memory(&self) -> &Arc<ClientMemory> {
+        &self.inner.client_memory
+    }
+
+    /// Returns the change feeds.
+    pub fn watches(&self) -> &Watches {
+        &self.inner.watches
+    }
+
+    /// Returns the component that makes blocking commands wait.
+    pub fn blocked_keys(&self) -> &BlockedKeys {
+        &self.inner.blocked_keys
+    }
+
+    /// Returns the interface to the RESP servers of this node and its peers.
+    pub fn resp_bridge(&self) -> &Arc<RespBridge> {
+        &self.inner.resp_bridge
+    }
+
+    /// Returns the distributed locks.
+    pub fn locks(&self) -> Locks<'_> {
+        Locks { node: self }
+    }
+
+    /// Returns the fill leases.
+    pub fn fill_leases(&self) -> FillLeases<'_> {
+        FillLeases { node: self }
+    }
+
+    /// Returns the component that fetches missing keys from their origins.
+    pub fn read_through(&self) -> ReadThrough<'_> {
+        ReadThrough { node: self, loaders: &self.inner.loaders }
+    }
+
+    /// Returns the component that exchanges keys with another cluster.
+    pub fn mirror(&self) -> Mirror<'_> {
+        Mirror { node: self }
     }
 
     /// Returns the namespaces and their settings.
     pub fn namespaces(&self) -> &Namespaces {
-        &self.inner.cluster.namespaces
+        &self.inner.namespaces
     }
 
     /// Returns the access tokens.
-    pub fn tokens(&self) -> &Tokens {
-        &self.inner.cluster.tokens
+    pub fn tokens(&self) -> &Arc<Tokens> {
+        &self.inner.tokens
     }
 
     /// Returns the function libraries.
-    pub fn functions(&self) -> &Functions {
-        &self.inner.cluster.functions
+    pub fn functions(&self) -> &Arc<Functions> {
+        &self.inner.functions
     }
 
     /// Returns the Lua script cache.
     pub fn scripts(&self) -> &Scripts {
-        &self.inner.cluster.scripts
-    }
-
-    /// Returns the component that bootstraps or joins a cluster.
-    pub fn bootstrap(&self) -> &Arc<Bootstrap> {
-        &self.inner.cluster.bootstrap
-    }
-
-    /// Returns the component that changes cluster nodes, replicas and leaders.
-    pub fn membership(&self) -> &Arc<Membership> {
-        &self.inner.cluster.membership
-    }
-
-    /// Returns the component that migrates slots, and adds and removes groups.
-    pub fn migration(&self) -> &Arc<Migration> {
-        &self.inner.cluster.migration
-    }
-
-    /// Returns the automatic rebalancer.
-    pub fn rebalancer(&self) -> &Rebalancer {
-        &self.inner.cluster.rebalancer
-    }
-
-    /// Returns the records of admin operations.
-    pub fn operations(&self) -> &Operations {
-        &self.inner.cluster.operations
-    }
-
-    /// Returns the component that takes and schedules backups.
-    pub fn backups(&self) -> &Arc<Backups> {
-        &self.inner.cluster.backups
-    }
-
-    /// Returns the metrics history.
-    pub fn history(&self) -> &MetricsHistory {
-        &self.inner.cluster.history
-    }
-
-    /// Returns the reports of hot and big keys.
-    pub fn key_reports(&self) -> &crate::KeyReports {
-        &self.inner.cluster.key_reports
+        &self.inner.scripts
     }
 
     /// Records the latency of a completed request in the metrics.
@@ -549,33 +476,7 @@ impl Node {
 
     /// Returns the log of the slow requests that this node received from clients.
     pub fn slow_log(&self) -> &SlowLog {
-        &self.inner.cluster.slow_log
-    }
-
-    /// Returns the latest slow requests of all nodes, newest first, and the nodes that did not respond.
-    ///
-    /// # Errors
-    /// Fails if this node has not joined a cluster.
-    pub async fn cluster_slow_log(&self) -> Result<(Vec<SlowRequest>, Vec<NodeId>)> {
-        let metadata = self.inner.requests.require_metadata()?;
-        let admin = &self.inner.cluster.admin;
-        let request = AdminRequest::SlowLog;
-        let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
-        let mut calls = Vec::with_capacity(nodes.len());
-        for &node in &nodes {
-            calls.push(admin.call_node::<Vec<SlowRequest>>(node, &request, SLOW_LOG_TIMEOUT));
-        }
-        let responses = join_all(calls).await;
-        let mut requests = Vec::new();
-        let mut unreachable = Vec::new();
-        for (node, response) in nodes.into_iter().zip(responses) {
-            match response {
-                Ok(of_node) => requests.extend(of_node),
-                Err(_) => unreachable.push(node),
-            }
-        }
-        requests.sort_by_key(|request| std::cmp::Reverse(request.entry.at_ms));
-        Ok((requests, unreachable))
+        &self.inner.slow_log
     }
 }
 

@@ -1,5 +1,5 @@
-//! Cluster management, composed of components that own their state. Each uses only components created before
-//! it in [`Cluster::new`]. The only exception is an admin request, which may address this node.
+//! ControlPlane management, composed of components that own their state. Each uses only components created before
+//! it in [`ControlPlane::new`]. The only exception is an admin request, which may address this node.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -7,13 +7,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_common::api_types::NodeSpec;
-use quorate_common::trace::SlowLog;
-use quorate_net::auth::Authenticator;
-use quorate_net::tls::Security;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::Node;
 use crate::admin::{AdminClient, AdminHandler, json_response};
 use crate::admin_requests::{AdminRequest, JsonResponse};
 use crate::backup::Backups;
@@ -30,11 +28,7 @@ use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::replica_gc::ReplicaGc;
 use crate::membership::{Membership, change_error};
-use crate::meta_group::functions::Functions;
-use crate::meta_group::namespaces::Namespaces;
-use crate::meta_group::scripts::Scripts;
 use crate::meta_group::store::MetadataStore;
-use crate::meta_group::tokens::Tokens;
 use crate::migration::Migration;
 use crate::operations::Operations;
 use crate::quotas::Quotas;
@@ -43,18 +37,16 @@ use crate::reconcile::Reconciler;
 use crate::routing::Requests;
 use crate::sentinel::Sentinel;
 use crate::storage::Storage;
-use crate::watch::blocked_keys::BlockedKeys;
 
 /// The components that manage the cluster on this node.
-pub(crate) struct Cluster {
-    storage: Arc<Storage>,
-    requests: Arc<Requests>,
+pub(crate) struct ControlPlane {
+    pub(crate) node: Node,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    /// The background tasks, which are aborted when the node stops.
+    pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) admin: Arc<AdminClient>,
-    pub(crate) tokens: Arc<Tokens>,
-    pub(crate) scripts: Arc<Scripts>,
-    pub(crate) functions: Arc<Functions>,
-    pub(crate) namespaces: Arc<Namespaces>,
     pub(crate) operations: Arc<Operations>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) bootstrap: Arc<Bootstrap>,
@@ -66,42 +58,24 @@ pub(crate) struct Cluster {
     pub(crate) leaders: Arc<LeaderDiscovery>,
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) history: Arc<MetricsHistory>,
-    pub(crate) slow_log: SlowLog,
     pub(crate) key_reports: KeyReports,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) availability: Arc<Availability>,
     pub(crate) status: Arc<Status>,
     pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) backups: Arc<Backups>,
-    pub(crate) blocked_keys: Arc<BlockedKeys>,
 }
 
-/// The dependencies of [`Cluster`] other than storage and request routing.
-pub(crate) struct ClusterDeps {
-    pub(crate) me: NodeSpec,
-    pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) security: Security,
-    pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
-    pub(crate) slow_log: SlowLog,
-}
-
-impl Cluster {
-    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, deps: ClusterDeps) -> Arc<Self> {
-        let ClusterDeps { me, authenticator, security, tasks, slow_log } = deps;
+impl ControlPlane {
+    pub(crate) fn new(node: Node, me: NodeSpec) -> Arc<Self> {
+        let storage = node.storage().clone();
+        let requests = node.requests().clone();
+        let metadata = node.metadata_store().clone();
+        let tasks = Arc::new(Mutex::default());
         let loads = Arc::new(GroupLoads::default());
         let reconcile_soon = Arc::new(Notify::new());
         Arc::new_cyclic(|this: &Weak<Self>| {
-            let metadata = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
-            let tokens = Arc::new(Tokens::new(requests.clone(), metadata.clone(), authenticator.clone()));
-            let scripts = Arc::new(Scripts::new(storage.clone(), metadata.clone()));
-            let functions = Arc::new(Functions::new(metadata.clone()));
-            let namespaces = Arc::new(Namespaces::new(
-                requests.clone(),
-                metadata.clone(),
-                tokens.clone(),
-                functions.clone(),
-            ));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
             let membership = Arc::new(Membership::new(
                 storage.clone(),
@@ -166,6 +140,7 @@ impl Cluster {
             let key_reports =
                 KeyReports { storage: storage.clone(), requests: requests.clone(), admin: admin.clone() };
             let quotas = Arc::new(Quotas {
+                node: node.clone(),
                 storage: storage.clone(),
                 requests: requests.clone(),
                 metadata: metadata.clone(),
@@ -179,7 +154,7 @@ impl Cluster {
                 metadata: metadata.clone(),
                 admin: admin.clone(),
                 me: me.clone(),
-                security: security.clone(),
+                security: node.security().clone(),
             });
             let sentinel = Arc::new(Sentinel::new(
                 storage.clone(),
@@ -192,20 +167,17 @@ impl Cluster {
                 storage.clone(),
                 requests.clone(),
                 metadata.clone(),
-                functions.clone(),
+                node.functions().clone(),
                 admin.clone(),
                 operations.clone(),
             ));
-            let blocked_keys = Arc::new(BlockedKeys::new(storage.clone(), requests.clone(), admin.clone()));
             Self {
+                node,
+                tasks,
                 storage,
                 requests,
                 metadata,
                 admin,
-                tokens,
-                scripts,
-                functions,
-                namespaces,
                 operations,
                 membership,
                 bootstrap,
@@ -218,13 +190,11 @@ impl Cluster {
                 monitor,
                 history,
                 key_reports,
-                slow_log,
                 quotas,
                 availability,
                 status,
                 sentinel,
                 backups,
-                blocked_keys,
             }
         })
     }
@@ -239,14 +209,6 @@ impl Cluster {
             }
             AdminRequest::Frequencies { group, chunk } => {
                 json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
-            }
-            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait } => {
-                self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms], wait).await;
-                json_response(&())
-            }
-            AdminRequest::CancelWait { group, keys, wait } => {
-                self.blocked_keys.cancel_for_peer(group, keys, wait).await;
-                json_response(&())
             }
             AdminRequest::PauseTxns { ms } => {
                 self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
@@ -263,7 +225,7 @@ impl Cluster {
             }
             AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
             AdminRequest::History { known } => json_response(&self.history.missing_from(&known)),
-            AdminRequest::SlowLog => json_response(&self.slow_log.last(SLOW_LOG_SHARED_MAX)),
+            AdminRequest::SlowLog => json_response(&self.node.slow_log().last(SLOW_LOG_SHARED_MAX)),
             AdminRequest::HotKeys => json_response(&self.key_reports.own_hot_keys()?),
             AdminRequest::KeyAccesses { position } => json_response(&self.key_reports.own_accesses(position)),
             AdminRequest::BigKeys { group, from, limit, bytes_min } => {
@@ -318,7 +280,7 @@ impl Cluster {
     }
 }
 
-impl AdminHandler for Cluster {
+impl AdminHandler for ControlPlane {
     fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse> {
         Box::pin(self.dispatch(request))
     }

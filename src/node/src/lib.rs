@@ -29,10 +29,12 @@ mod admin_requests;
 mod api;
 mod backup;
 pub mod backup_repository;
-mod broadcast;
+mod blocked_keys;
+mod cluster_node;
 mod control_plane;
 mod deadline;
 mod errors;
+mod fill_leases;
 mod health;
 mod idempotency;
 mod import;
@@ -48,6 +50,7 @@ mod metrics;
 mod migration;
 mod mirror;
 mod operations;
+mod peer_requests;
 mod peer_server;
 mod placement;
 mod quotas;
@@ -66,6 +69,7 @@ pub mod simulation;
 pub mod slot_ring;
 mod start;
 mod start_progress;
+mod starting;
 pub mod storage;
 #[cfg(test)]
 mod tests;
@@ -77,25 +81,28 @@ use std::sync::Arc;
 
 pub use admin_requests::GroupChange;
 pub use backup::{BackupStream, Backups};
-use control_plane::Cluster;
+pub use blocked_keys::BlockedKeys;
+pub use cluster_node::ClusterNode;
+pub use fill_leases::{FillLease, FillLeases, FillOptions, FillToken};
 pub use health::key_stats::KeyReports;
 pub use health::metrics_history::MetricsHistory;
 pub use health::status::{PeerHealth, ServedSlots, Status, Topology};
 pub use idempotency::IdempotencyKey;
 pub use import::ImportCounts;
-pub use locks::{Fence, LOCK_PREFIX, LockAcquisition, LockInfo, LockResult, is_lock_value, lock_key};
+pub use locks::{Fence, LOCK_PREFIX, LockAcquisition, LockInfo, LockResult, Locks, is_lock_value, lock_key};
 pub use membership::Membership;
 pub use membership::bootstrap::Bootstrap;
 pub use meta_group::functions::Functions;
 pub use meta_group::namespaces::{KnownNames, Namespaces};
 pub use meta_group::scripts::Scripts;
+use meta_group::store::MetadataStore;
 pub use meta_group::tokens::{TokenRequest, Tokens};
 pub use metadata::backup_schedule::BackupSchedule;
 pub use metrics::process::cpu_seconds;
 pub use migration::Migration;
 pub use mirror::transfer::{MirroredParts, is_mirrored_part};
 pub use mirror::{
-    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,
+    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
     encode_states,
 };
 pub use operations::Operations;
@@ -103,30 +110,31 @@ use parking_lot::Mutex;
 pub use placement::groups_for;
 use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::read_consistency::Consistency;
+use quorate_common::trace::SlowLog;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
-pub use read_through::LoadedKey;
 use read_through::Loaders;
-pub use read_through::lease::{FillLease, FillOptions, FillToken};
+pub use read_through::{LoadedKey, ReadThrough};
 pub use rebalance::Rebalancer;
 pub use request_types::{Few, Read, ReadOk, WriteOk};
-pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands};
+pub use resp_bridge::{
+    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands, RespBridge,
+};
 use routing::Requests;
 pub use routing::heavy_read::RangeReader;
 pub use routing::latch::Latches;
 pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use shutdown::StopError;
-pub use start_progress::Starting;
+pub use starting::Starting;
 use storage::Storage;
 pub use storage::identity::stored_node;
 pub use storage::{MemoryCharge, MemoryUsage};
-use tokio::task::AbortHandle;
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
 pub use txn::staged_writes::StagedWrites;
-pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
+pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches};
 
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -147,18 +155,22 @@ impl fmt::Debug for Node {
 struct NodeInner {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    cluster: Arc<Cluster>,
+    metadata_store: Arc<MetadataStore>,
+    namespaces: Namespaces,
+    tokens: Arc<Tokens>,
+    scripts: Scripts,
+    functions: Arc<Functions>,
+    watches: Watches,
+    blocked_keys: BlockedKeys,
+    resp_bridge: Arc<RespBridge>,
+    slow_log: SlowLog,
     authenticator: Arc<Authenticator>,
     security: Security,
-    /// The background tasks, which are aborted when the node stops.
-    tasks: Arc<Mutex<Vec<AbortHandle>>>,
     /// Read-through loaders, which fetch missing keys from the origin.
     loaders: Loaders,
     client_memory: Arc<ClientMemory>,
     /// Callbacks that render the metrics of the protocol adapters.
     metrics_sources: Mutex<Vec<MetricsText>>,
-    /// Executes Redis commands that did not arrive over RESP.
-    redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
 }
 
 /// A function that returns metrics as Prometheus text.

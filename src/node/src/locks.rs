@@ -94,9 +94,15 @@ pub fn is_lock_value(value: &[u8]) -> bool {
     serde_json::from_slice::<LockValue>(value).is_ok()
 }
 
-impl Node {
+/// The locks of a cluster, as seen through one node.
+#[derive(Clone, Copy)]
+pub struct Locks<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl Locks<'_> {
     /// Acquires a lock, or extends it for its current owner.
-    pub async fn acquire_lock(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
+    pub async fn acquire(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
         let mut watcher = None;
         loop {
             let (found, current) = self.read_lock(&request.key, deadline).await?;
@@ -118,7 +124,7 @@ impl Node {
                     continue;
                 }
             };
-            let result = self.write(command, deadline).await?;
+            let result = self.node.write(command, deadline).await?;
             if let Some(Reply::Written(written)) = single(result.reply, result.group)? {
                 let expires_in_ms = written.deadline.map_or(u64::MAX, |at| at.saturating_sub(result.time_ms));
                 let owner = request.owner.clone();
@@ -133,13 +139,13 @@ impl Node {
     }
 
     /// Releases a lock. Returns whether `owner` had it.
-    pub async fn release_lock(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
+    pub async fn release(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
         loop {
             let (_, current) = self.read_lock(key, deadline).await?;
             let Some(current) = current.filter(|current| current.owner == owner) else { return Ok(false) };
             let condition = Condition::Version(current.version);
             let result =
-                self.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
+                self.node.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
             if single(result.reply, result.group)?.is_some() {
                 return Ok(true);
             }
@@ -147,7 +153,7 @@ impl Node {
     }
 
     /// Returns a lock's state, or `None` if it is free.
-    pub async fn lock(&self, key: &Key, deadline: Instant) -> Result<Option<LockInfo>> {
+    pub async fn get(&self, key: &Key, deadline: Instant) -> Result<Option<LockInfo>> {
         Ok(self.read_lock(key, deadline).await.map_err(Error::without_outcome)?.1)
     }
 
@@ -188,7 +194,7 @@ impl Node {
         commands: Vec<Command>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let result = self.write(Command::Txn(Txn::new(watched, commands)), deadline).await?;
+        let result = self.node.write(Command::Txn(Txn::new(watched, commands)), deadline).await?;
         match result.reply {
             Reply::Rejected(Rejection::VersionMismatch { current }) => {
                 let error = Error::not_applied(ErrorKind::VersionMismatch, "a watched key has changed");
@@ -205,7 +211,7 @@ impl Node {
     pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
-        let found = self.inner.requests.read_many(&[read], deadline).await.into_iter().next();
+        let found = self.node.inner.requests.read_many(&[read], deadline).await.into_iter().next();
         let none = || {
             Err(Error::of_read(
                 ErrorKind::Internal,
@@ -232,7 +238,7 @@ impl Node {
             let watch = WatchSpec { namespace, prefix, key, values: false, progress_every };
             // Return without waiting: the lock may have been released before the watch began, so the caller
             // must read it again.
-            let _ = timeout_at(until, watcher.insert(self.watch(watch, None)).begin()).await;
+            let _ = timeout_at(until, watcher.insert(self.node.watches().watch(watch, None)).begin()).await;
             return;
         };
         let blocked_at = Instant::now();

@@ -62,7 +62,7 @@ pub enum MirroredState {
 }
 
 impl MirroredState {
-    /// Returns whether [`Node::mirrored_states`] has left out the value, which needs [`Node::mirrored_parts`].
+    /// Returns whether [`Mirror::mirrored_states`] has left out the value, which needs [`Mirror::mirrored_parts`].
     pub fn is_large(&self) -> bool {
         matches!(self, Self::Entry(_, entry, _) if entry.len > chunk_bytes() as u64)
     }
@@ -200,11 +200,17 @@ impl EntryAndStamp<'_> {
     }
 }
 
-impl Node {
+/// Exchanges the states of keys with another cluster.
+#[derive(Clone, Copy)]
+pub struct Mirror<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl Mirror<'_> {
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
     /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
     /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left out.
-    pub async fn mirrored_states(
+    pub async fn states(
         &self,
         namespace: &str,
         keys: &[(Bytes, Option<KnownDeletion>)],
@@ -212,7 +218,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Vec<(Bytes, MirroredState)>> {
         let (own, stamps) =
-            (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+            (self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
         let part = if only_gone { ValuePart::Metadata } else { ValuePart::UpTo(chunk_bytes() as u64) };
@@ -258,7 +264,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<MergeCounts> {
         let (own, stamps) =
-            (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+            (self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         self.ensure_namespace(CURSORS).await?;
         let (cluster, mut counts) = (self.own_cluster()?, MergeCounts::default());
         for _ in 0..MIRROR_TRIES_MAX {
@@ -290,7 +296,7 @@ impl Node {
             }
             states = Vec::new();
             for (result, (is_applied, tried)) in
-                self.write_many(&commands, deadline).await.into_iter().zip(tried)
+                self.node.write_many(&commands, deadline).await.into_iter().zip(tried)
             {
                 match result?.reply {
                     Reply::Many(replies) => {
@@ -316,15 +322,15 @@ impl Node {
     }
 
     async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
-        if let Ok(id) = self.namespace(name) {
+        if let Ok(id) = self.node.namespace(name) {
             return Ok(id);
         }
-        self.namespaces().change(name, |_| {}).await?;
-        self.namespace(name)
+        self.node.namespaces().change(name, |_| {}).await?;
+        self.node.namespace(name)
     }
 
     fn own_cluster(&self) -> Result<Bytes> {
-        let id = self.cluster_id().ok_or_else(|| {
+        let id = self.node.storage().cluster_id().ok_or_else(|| {
             Error::not_applied(ErrorKind::NotReady, "this node has not joined a cluster yet")
         })?;
         Ok(id.into())
@@ -344,7 +350,7 @@ impl Node {
                 reads.push(Read::new(key, Consistency::Linearizable, part));
             }
         }
-        Ok(self.read_many(reads, deadline).await)
+        Ok(self.node.read_many(reads, deadline).await)
     }
 }
 

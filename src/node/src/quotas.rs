@@ -1,12 +1,12 @@
 //! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use quorate_group::{FrequencyChunk, Group};
 use tokio::time::timeout;
 
+use crate::Node;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::limits::RECONCILE_INTERVAL;
@@ -16,6 +16,7 @@ use crate::routing::Requests;
 use crate::storage::Storage;
 
 pub(crate) struct Quotas {
+    pub(crate) node: Node,
     pub(crate) storage: Arc<Storage>,
     pub(crate) requests: Arc<Requests>,
     pub(crate) metadata: Arc<MetadataStore>,
@@ -30,8 +31,7 @@ impl Quotas {
             let metadata = self.metadata.get();
             if let Some(metadata) = &metadata {
                 self.requests.rates.set(metadata.rates());
-                let has_loaders = metadata.settings.values().any(|settings| settings.loader.is_some());
-                self.requests.has_loaders.store(has_loaders, Ordering::Relaxed);
+                self.node.read_through().configure(metadata);
             }
             let others = self.requests.memory_max.lock().clone();
             let memory_max =

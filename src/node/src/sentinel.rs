@@ -16,7 +16,6 @@ use quorate_net::transport::PeerState;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::RedisCommands;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::health::status::Status;
@@ -26,6 +25,7 @@ use crate::limits::{
 };
 use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::resp_bridge::RespBridge;
 use crate::routing::Requests;
 use crate::storage::Storage;
 
@@ -195,7 +195,7 @@ impl Sentinel {
     }
 
     /// Background task that reports each change of the master's address to this node's RESP server.
-    pub(crate) async fn publish_switches(self: Arc<Self>, redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>) {
+    pub(crate) async fn publish_switches(self: Arc<Self>, resp_bridge: Arc<RespBridge>) {
         let mut changes = self.metadata.subscribe();
         let mut known: Option<String> = None;
         loop {
@@ -205,7 +205,7 @@ impl Sentinel {
             if let Some(new) = address
                 && let Some(old) = known.replace(new.to_owned())
                 && old != new
-                && let Some(redis) = redis.lock().clone()
+                && let Some(redis) = resp_bridge.redis()
             {
                 redis.publish_master_switch(&old, new);
             }

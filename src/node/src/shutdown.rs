@@ -9,9 +9,10 @@ use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::AdminClient;
+use crate::cluster_node::ClusterNode;
+use crate::control_plane::ControlPlane;
 use crate::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use crate::storage::Storage;
-use crate::{Node, NodeInner};
 
 /// Why a shutdown did not complete cleanly. All acknowledged writes are on disk regardless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,29 +57,27 @@ async fn transfer_leaderships(storage: &Storage, admin: &AdminClient, deadline: 
     let _ = timeout_at(transfer_deadline, join_all(transfers)).await;
 }
 
-impl Node {
+impl ClusterNode {
     /// Transfers the Sentinel master role and the leaderships to other nodes, while this node still serves. Call it
-    /// after [`Self::drain`]. Returns `false`, and does nothing, if no other node is reachable.
+    /// after [`Storage::drain`]. Returns `false`, and does nothing, if no other node is reachable.
     pub async fn transfer_roles(&self, deadline: Instant) -> bool {
-        let storage = &self.inner.storage;
-        let Some(metadata) = self.inner.requests.metadata() else { return false };
+        let storage = self.storage();
+        let Some(metadata) = self.requests().metadata() else { return false };
         if !metadata.nodes.keys().any(|&node| node != storage.id && storage.transport.reaches(node)) {
             return false;
         }
         self.sentinel().resign(deadline).await;
-        transfer_leaderships(storage, &self.inner.cluster.admin, deadline).await;
+        transfer_leaderships(storage, &self.control.admin, deadline).await;
         true
     }
 }
 
-impl NodeInner {
+impl ControlPlane {
     pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
         self.storage.drain();
         self.tasks.lock().drain(..).for_each(|task| task.abort());
-        // Break the reference cycle between the node and its adapters.
-        self.metrics_sources.lock().clear();
-        *self.redis.lock() = None;
-        leave_groups_by(&self.storage, &self.cluster.admin, deadline).await?;
+        self.node.detach_adapters();
+        leave_groups_by(&self.storage, &self.admin, deadline).await?;
         timeout_at(deadline, self.storage.transport.shutdown()).await.map_err(|_| StopError::Connections)?;
         let log = self.storage.replicas.deps().log.clone();
         let closed = timeout_at(deadline, blocking::run(move || log.close())).await;

@@ -13,7 +13,6 @@ use std::{fmt, io};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
-pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, SimulatedNet, Transport, TransportConfig};
 use quorate_snapshots::SnapshotStore;
@@ -22,10 +21,12 @@ use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
 use tokio::time::Instant;
 
-use crate::Node;
+use crate::cluster_node::ClusterNode;
 use crate::start::{Opened, log_options};
 use crate::start_progress::StartProgress;
 use crate::storage::{DiskMonitor, IdentityFile};
+
+pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
 
 /// The environment of a simulated node.
 pub struct Parts {
@@ -51,8 +52,8 @@ pub fn wal_options(config: &Config, boot_id: u64) -> WalOptions {
     log_options(config, boot_id)
 }
 
-impl Node {
-    /// Starts a node on `parts`, like [`Node::start`]. Nothing listens on `http`; the address is only
+impl ClusterNode {
+    /// Starts a node on `parts`, like [`ClusterNode::start`]. Nothing listens on `http`; the address is only
     /// advertised.
     ///
     /// # Errors
@@ -73,23 +74,23 @@ impl Node {
 
     /// Returns the groups with an open replica on this node, in order.
     pub fn open_groups(&self) -> Vec<GroupId> {
-        self.inner.storage.replicas.all().iter().map(|group| group.id()).collect()
+        self.storage().replicas.all().iter().map(|group| group.id()).collect()
     }
 
     /// Returns the state of this node's replica of a group, or `None` if no replica is open. With `digest`,
     /// this includes a checksum of the replica's content, which costs a pass over it.
     pub fn probe(&self, group: GroupId, digest: bool) -> Option<GroupProbe> {
-        Some(self.inner.storage.replicas.get(group)?.probe(digest))
+        Some(self.storage().replicas.get(group)?.probe(digest))
     }
 
     /// Returns the number of chunks in the staged values of this node's replicas.
     pub fn staged_chunks(&self) -> u64 {
-        self.inner.storage.replicas.all().iter().map(|group| group.map().read().staged_chunks()).sum()
+        self.storage().replicas.all().iter().map(|group| group.map().read().staged_chunks()).sum()
     }
 
     /// Returns the keys whose slots the local replica of a group serves.
     pub fn served_keys(&self, group: GroupId, keys: &[Key]) -> Vec<Key> {
-        let Some(replica) = self.inner.storage.replicas.get(group) else { return Vec::new() };
+        let Some(replica) = self.storage().replicas.get(group) else { return Vec::new() };
         let map = replica.map().read();
         keys.iter().filter(|key| map.get(key) != Lookup::NotOwner).cloned().collect()
     }
@@ -97,13 +98,13 @@ impl Node {
     /// Transfers the leadership of a group that this node leads, without the RPC that checks the
     /// transferee's disk. A failure is ignored.
     pub async fn transfer_at_once(&self, group: GroupId, to: NodeId, deadline: Instant) {
-        if let Some(replica) = self.inner.storage.replicas.get(group) {
+        if let Some(replica) = self.storage().replicas.get(group) {
             let _ = replica.members().transfer_to(to, deadline).await;
         }
     }
 
     /// Returns why a group stays closed until a peer has sent a snapshot, or `None` if it does not.
     pub fn repair_of(&self, group: GroupId) -> Option<String> {
-        self.inner.storage.replicas.repair_of(group)
+        self.storage().replicas.repair_of(group)
     }
 }

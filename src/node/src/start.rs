@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use quorate_base::blocking;
 use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::task_supervision::count_panics;
-use quorate_common::trace::SlowLog;
 use quorate_group::{GroupDeps, SnapshotThrottle, settings, watch_leader_progress};
 use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
@@ -24,19 +22,18 @@ use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::control_plane::{Cluster, ClusterDeps};
+use crate::Node;
+use crate::cluster_node::ClusterNode;
+use crate::control_plane::ControlPlane;
 use crate::limits::{client_memory_default, log_memory_max};
 use crate::membership::own_address::announced;
 use crate::meta_group::tokens::authenticator;
 use crate::peer_server::PeerHandler;
-use crate::read_through::Loaders;
 use crate::recovery::lost_wal::open_log;
-use crate::routing::Requests;
 use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
 use crate::watch::keyspace_events::publish_keyspace_events;
-use crate::{Node, NodeInner};
 
 /// The resources that a node needs to start, besides its configuration.
 pub(crate) struct Opened {
@@ -50,7 +47,7 @@ pub(crate) struct Opened {
     pub(crate) client_memory: Arc<ClientMemory>,
 }
 
-impl Node {
+impl ClusterNode {
     pub(crate) async fn start_reporting(
         config: Config,
         http: SocketAddr,
@@ -112,51 +109,30 @@ impl Node {
                 .resp_cluster
                 .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
-        let authenticator = Arc::new(authenticator(&config)?);
+        let authenticator = authenticator(&config)?;
         let stored_identity = identity.identity.clone();
-        let slow_log = SlowLog::new(config.id, config.slow_log, config.log_keys);
-        let config = Arc::new(config);
-        let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
-        let requests = Arc::new(Requests::new(config, storage.clone()));
-        let tasks = Arc::new(Mutex::default());
-        let deps = ClusterDeps {
-            me,
-            authenticator: authenticator.clone(),
-            security: security.clone(),
-            tasks: tasks.clone(),
-            slow_log,
-        };
-        let cluster = Cluster::new(storage.clone(), requests.clone(), deps);
-        let inner = Arc::new(NodeInner {
-            loaders: Loaders::default(),
-            storage,
-            requests,
-            cluster,
-            authenticator,
-            security,
-            tasks,
-            client_memory,
-            metrics_sources: Mutex::default(),
-            redis: Arc::default(),
-        });
-        inner.cluster.bootstrap.clone().recover(stored_identity, progress).await?;
+        let storage = Storage::new(Arc::new(config), deps, identity, disk);
+        let control = ControlPlane::new(Node::new(storage, security, authenticator, client_memory), me);
+        let status = control.status.clone();
+        control.node.register_metrics(move || status.metrics());
+        control.bootstrap.clone().recover(stored_identity, progress).await?;
         transport.start_liveness().await.context("starting the liveness thread")?;
-        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&inner))));
-        inner.run();
-        Ok(Self { inner })
+        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&control))));
+        control.run();
+        Ok(Self { control })
     }
 }
 
-impl NodeInner {
+impl ControlPlane {
     fn run(&self) {
-        let (storage, cluster) = (&self.storage, &self.cluster);
+        let storage = &self.storage;
         let mut tasks = self.tasks.lock();
         let monitor = storage.transport.task_monitor();
         let mut run = |name, task: BoxFuture<'static, ()>| {
             tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
         };
         let failing = storage.clone();
-        let admin = cluster.admin.clone();
+        let admin = self.admin.clone();
         run(
             "disk monitor",
             Box::pin(async move {
@@ -167,29 +143,35 @@ impl NodeInner {
         run("snapshots", Box::pin(storage.clone().take_snapshots()));
         run("replica repair", Box::pin(storage.clone().repair_groups()));
         run("transaction recovery", Box::pin(self.requests.clone().resolve_txns()));
-        run("watch notifications", Box::pin(self.requests.clone().dispatch_changes()));
-        let tokens = cluster.tokens.clone();
+        run("watch notifications", Box::pin(self.node.watches().clone().dispatch_changes()));
+        let tokens = self.node.tokens().clone();
         let learn_tokens = move |found| tokens.learn_tokens(found);
-        run("cluster metadata", Box::pin(cluster.metadata.clone().follow(learn_tokens)));
-        run("replica reconciliation", Box::pin(cluster.reconciler.clone().run()));
-        run("rebalancing", Box::pin(cluster.rebalancer.clone().run()));
-        run("scheduled backups", Box::pin(cluster.backups.clone().run_backup_schedule()));
-        run("peer discovery", Box::pin(cluster.addresses.clone().run()));
-        run("leader discovery", Box::pin(cluster.leaders.clone().run()));
+        run("cluster metadata", Box::pin(self.metadata.clone().follow(learn_tokens)));
+        run("replica reconciliation", Box::pin(self.reconciler.clone().run()));
+        run("rebalancing", Box::pin(self.rebalancer.clone().run()));
+        run("scheduled backups", Box::pin(self.backups.clone().run_backup_schedule()));
+        run("peer discovery", Box::pin(self.addresses.clone().run()));
+        run("leader discovery", Box::pin(self.leaders.clone().run()));
         let (groups, transport) = (storage.clone(), storage.transport.clone());
         run("leader progress", Box::pin(watch_leader_progress(transport, move || groups.replicas.all())));
-        run("availability", Box::pin(cluster.availability.clone().run()));
-        run("peer disk monitor", Box::pin(cluster.monitor.clone().watch_peer_disks()));
-        run("node monitor", Box::pin(cluster.monitor.clone().watch_local()));
-        run("metrics history", Box::pin(cluster.history.clone().run()));
-        run("memory limits", Box::pin(cluster.quotas.clone().enforce()));
-        run("tag invalidation", Box::pin(cluster.quotas.clone().remove_invalidated()));
-        run("keyspace events", Box::pin(publish_keyspace_events(self.requests.clone(), self.redis.clone())));
-        run("sentinel master", Box::pin(cluster.sentinel.clone().run()));
-        run("sentinel events", Box::pin(cluster.sentinel.clone().publish_switches(self.redis.clone())));
-        run("cluster join", Box::pin(cluster.bootstrap.clone().bootstrap_or_join()));
-        if self.authenticator.is_enabled() {
-            run("token refresh", Box::pin(cluster.tokens.clone().confirm_tokens()));
+        run("availability", Box::pin(self.availability.clone().run()));
+        run("peer disk monitor", Box::pin(self.monitor.clone().watch_peer_disks()));
+        run("node monitor", Box::pin(self.monitor.clone().watch_local()));
+        run("metrics history", Box::pin(self.history.clone().run()));
+        run("memory limits", Box::pin(self.quotas.clone().enforce()));
+        run("tag invalidation", Box::pin(self.quotas.clone().remove_invalidated()));
+        run(
+            "keyspace events",
+            Box::pin(publish_keyspace_events(self.requests.clone(), self.node.resp_bridge().clone())),
+        );
+        run("sentinel master", Box::pin(self.sentinel.clone().run()));
+        run(
+            "sentinel events",
+            Box::pin(self.sentinel.clone().publish_switches(self.node.resp_bridge().clone())),
+        );
+        run("cluster join", Box::pin(self.bootstrap.clone().bootstrap_or_join()));
+        if self.node.authenticator().is_enabled() {
+            run("token refresh", Box::pin(self.node.tokens().clone().confirm_tokens()));
         }
     }
 }

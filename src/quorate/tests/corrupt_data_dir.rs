@@ -1,7 +1,7 @@
 //! Startup with a corrupt or incomplete data directory.
 
 use quorate_common::config::Config;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_node::recovery::lost_wal::{examine, set_aside};
 
 use crate::support::{eventually, fresh_config};
@@ -12,25 +12,25 @@ async fn node_with_a_missing_log_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
-    let node = Node::start(config.clone(), http).await.unwrap();
+    let node = ClusterNode::start(config.clone(), http).await.unwrap();
     eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
     drop(node);
     let log = dir.path().join("log");
     let aside = dir.path().join("aside");
     std::fs::rename(&log, &aside).unwrap();
-    let refused = Node::start(config.clone(), http).await.unwrap_err();
+    let refused = ClusterNode::start(config.clone(), http).await.unwrap_err();
     assert!(format!("{refused:#}").contains("it is missing"), "{refused:#}");
     assert!(!log.exists(), "no new log may be created");
     std::fs::rename(&aside, &log).unwrap();
-    let node = Node::start(config, http).await.unwrap();
+    let node = ClusterNode::start(config, http).await.unwrap();
     eventually("the node is ready again", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
 }
 
 /// Starts a node, lets it write a few log batches, and stops it.
 async fn stopped_node(config: &Config) {
-    let node = Node::start(config.clone(), config.http).await.unwrap();
+    let node = ClusterNode::start(config.clone(), config.http).await.unwrap();
     eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
 }
@@ -54,7 +54,7 @@ async fn corrupt_log_prevents_startup_and_can_be_set_aside() {
     stopped_node(&config).await;
     assert_eq!(examine(&dir).unwrap(), None, "nothing is wrong yet");
     corrupt_log(&dir);
-    let refused = format!("{:#}", Node::start(config.clone(), config.http).await.unwrap_err());
+    let refused = format!("{:#}", ClusterNode::start(config.clone(), config.http).await.unwrap_err());
     assert!(refused.contains(".wal is corrupt at byte ") && refused.contains("under its id"), "{refused}");
     let lost = examine(&dir).unwrap().expect("the log is lost");
     assert_eq!(lost.node, 1);

@@ -27,7 +27,10 @@ async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
     let settings = json!({ "loader": { "url": url, "absent_ttl_ms": 600_000 } });
     cluster.client(0).put("/v1/namespaces/default", &settings.to_string()).await.json(200);
-    eventually("the loader is active", async || cluster.servers[0].node.has_loader(0).then_some(())).await;
+    eventually("the loader is active", async || {
+        cluster.servers[0].node.read_through().has_loader(0).then_some(())
+    })
+    .await;
     (cluster, requests)
 }
 

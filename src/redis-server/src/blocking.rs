@@ -18,7 +18,7 @@ use quorate_commands::commands::spec::{KeyPositions, Spec};
 use quorate_commands::errors;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -160,7 +160,7 @@ fn stays_blocked_on_wrong_type(spec: &Spec) -> bool {
 }
 
 impl BlockedCommand {
-    pub(crate) async fn wait(&mut self, node: &Node, queues: &Arc<BlockedQueues>) {
+    pub(crate) async fn wait(&mut self, node: &ClusterNode, queues: &Arc<BlockedQueues>) {
         if let Some(id) = self.queue.take() {
             self.ticket = Some(Box::new(queues.join(id)));
         }
@@ -174,7 +174,7 @@ impl BlockedCommand {
             {
                 return;
             }
-            node.await_elements(&self.keys, self.blocked_at, self.attempted_at).await;
+            node.blocked_keys().await_elements(&self.keys, self.blocked_at, self.attempted_at).await;
         };
         let timed_out = async {
             match deadline {

@@ -6,16 +6,16 @@ use quorate_base::key::NamespaceId;
 use quorate_commands::commands::spec::{DataCommand, Permission, Spec};
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::command::Command;
 
 /// Checks a number that a command names, with the same error as for a number that was never assigned.
-pub(crate) fn check_exists(node: &Node, database: NamespaceId) -> Result<(), Value> {
+pub(crate) fn check_exists(node: &ClusterNode, database: NamespaceId) -> Result<(), Value> {
     if node.namespaces().exists(database) { Ok(()) } else { Err(Value::err("DB index is out of range")) }
 }
 
 /// Refuses a command that uses keys if the selected database was deleted. Others, such as `SELECT`, still work.
-pub(crate) fn check_selected(node: &Node, spec: &Spec, selected: NamespaceId) -> Result<(), Value> {
+pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: NamespaceId) -> Result<(), Value> {
     let uses_keys = matches!(
         spec.permission,
         Some(Permission::Data | Permission::ScriptKeys | Permission::ReadArguments)
@@ -28,7 +28,7 @@ pub(crate) fn check_selected(node: &Node, spec: &Spec, selected: NamespaceId) ->
 
 /// Plans a data command, and checks the destination database of `MOVE` and `COPY`.
 pub(crate) fn plan(
-    node: &Node,
+    node: &ClusterNode,
     command: &DataCommand,
     context: &Context,
     arguments: &[Bytes],

@@ -15,14 +15,19 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Node, Read, ReadOk, Scan, Scope};
+use quorate_node::{ClusterNode, Read, ReadOk, Scan, Scope};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use crate::limits::RESP_KEYS_BYTES_MAX;
 use crate::session::{ListenerKind, Session};
 
-pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keyspace: KeyspaceOp) -> Value {
+pub(crate) async fn run(
+    node: &ClusterNode,
+    context: &Context,
+    session: &Session,
+    keyspace: KeyspaceOp,
+) -> Value {
     let scope = scope(session.listener_kind);
     let (namespace, consistency) = (context.namespace, session.consistency);
     let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
@@ -53,7 +58,7 @@ pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
 
 /// Returns the reply to `OBJECT FREQ` or `OBJECT IDLETIME`.
 pub(crate) async fn stored_key_statistic(
-    node: &Node,
+    node: &ClusterNode,
     key: &Key,
     statistic: AccessStatistic,
     deadline: Instant,
@@ -70,7 +75,7 @@ pub(crate) async fn stored_key_statistic(
 
 /// Returns a statistic of an existing key, whose value was last written `unchanged_ms` ago.
 pub(crate) async fn key_statistic(
-    node: &Node,
+    node: &ClusterNode,
     key: &Key,
     statistic: AccessStatistic,
     unchanged_ms: u64,
@@ -85,7 +90,7 @@ pub(crate) async fn key_statistic(
     Ok(Value::count(number))
 }
 
-async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {
+async fn page(node: &ClusterNode, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {
     let consistency = scan.consistency;
     let page = node.scan(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, deadline).await?;
     let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
@@ -96,7 +101,7 @@ async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Res
 }
 
 pub(crate) async fn filter_by_type(
-    node: &Node,
+    node: &ClusterNode,
     keys: Vec<Key>,
     kind: &str,
     consistency: Consistency,
@@ -111,7 +116,7 @@ pub(crate) async fn filter_by_type(
 }
 
 /// Returns every matching key. Scans page by page, and fails if the keys do not fit in one reply.
-async fn keys(node: &Node, mut scan: Scan, pattern: &Glob) -> Result<Value> {
+async fn keys(node: &ClusterNode, mut scan: Scan, pattern: &Glob) -> Result<Value> {
     let deadline = Instant::now() + REQUEST_TIMEOUT_MAX;
     let mut matched = Matched::default();
     loop {

@@ -3,7 +3,7 @@
 //!
 //! Create one [`Resp`] for a node, and call [`Resp::serve`] for each Redis port; [`ListenerKind`] selects the
 //! standalone or the Redis Cluster behaviour. `quorate-commands` plans the data commands, and this crate
-//! executes the plans on the [`quorate_node::Node`]. It also implements the commands that depend on the
+//! executes the plans on the [`quorate_node::ClusterNode`]. It also implements the commands that depend on the
 //! connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
 //!
 //! Guarantees:
@@ -53,7 +53,7 @@ pub use command_info::changed_keys;
 use metrics::RespMetrics;
 use pubsub::Broker;
 use quorate_common::config::Config;
-use quorate_node::{Node, Starting};
+use quorate_node::{ClusterNode, Starting};
 use quorate_util::random;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
@@ -121,10 +121,10 @@ impl Resp {
 
     /// Registers the server with `node`, so that the node exposes its metrics and can execute Redis commands
     /// received over other protocols.
-    pub fn register(&self, node: &Node) {
+    pub fn register(&self, node: &ClusterNode) {
         let resp = self.clone();
         node.register_metrics(move || resp.metrics());
-        node.serve_redis(Arc::new(self.clone()));
+        node.resp_bridge().serve_redis(Arc::new(self.clone()));
     }
 
     /// Returns the metrics as Prometheus text.
@@ -134,7 +134,7 @@ impl Resp {
 }
 
 impl RespShared {
-    fn node(&self) -> Option<&Node> {
+    fn node(&self) -> Option<&ClusterNode> {
         self.starting.node()
     }
 

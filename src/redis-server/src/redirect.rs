@@ -12,7 +12,7 @@ use quorate_commands::errors;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
-use quorate_node::{Node, ServedSlots, Topology};
+use quorate_node::{ClusterNode, ServedSlots, Topology};
 use tokio::time::Instant;
 
 use crate::limits::RESP_TOPOLOGY_TTL;
@@ -25,7 +25,7 @@ use crate::{RespShared, command_table};
 pub(crate) struct TopologyCache(Mutex<Option<(Instant, Arc<Topology>)>>);
 
 impl TopologyCache {
-    pub(crate) fn current(&self, node: &Node) -> Result<Arc<Topology>> {
+    pub(crate) fn current(&self, node: &ClusterNode) -> Result<Arc<Topology>> {
         let mut cached = self.0.lock();
         if let Some((cached_at, topology)) = &*cached
             && cached_at.elapsed() < RESP_TOPOLOGY_TTL
@@ -42,7 +42,7 @@ impl TopologyCache {
 /// the client.
 pub(crate) fn check(
     shared: &RespShared,
-    node: &Node,
+    node: &ClusterNode,
     session: &Session,
     spec: &Spec,
     frame: &Frame,
@@ -57,7 +57,7 @@ pub(crate) fn check(
         return Err(Value::Error(errors::NOT_SERVED.to_owned()));
     };
     let replica = session.readonly && !spec.writes() && session.queue.is_none();
-    if node.leads(range.group) || replica && range.replicas.contains(&topology.me) {
+    if node.storage().leads(range.group) || replica && range.replicas.contains(&topology.me) {
         return Ok(());
     }
     redirect(&topology, range, slot)

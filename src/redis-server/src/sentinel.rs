@@ -65,7 +65,7 @@ pub(crate) async fn run(call: &Call<'_>) -> Value {
     }
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     let sentinel = call.node.sentinel();
-    let cluster = call.node.cluster_id().unwrap_or_default();
+    let cluster = call.node.storage().cluster_id().unwrap_or_default();
     let master_name = call.shared.config.sentinel_master_name.as_str();
     let is_known = |name: &[u8]| name == master_name.as_bytes();
     let describe = |view: SentinelView| describe_master(&cluster, master_name, &view);

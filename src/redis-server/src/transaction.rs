@@ -23,16 +23,15 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_node::{ClusterNode, Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
 use quorate_util::random;
 use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
-use crate::commit_order::{self, Message, Publication};
+use crate::commit_order::{Message, Publication};
 use crate::large_reply::{BuildCost, cancelled};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
@@ -40,7 +39,7 @@ use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session, WatchedKeys};
-use crate::{RespShared, command_table, databases, server};
+use crate::{RespShared, command_table, commit_order, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -171,7 +170,7 @@ fn as_abort(error: Value) -> Value {
 /// Ends the open transaction, which watches no keys, and returns it as one store command. Returns `None` and changes
 /// nothing if it needs [`exec`]: because it is large or empty, fails as a whole, or has other than simple data commands.
 pub(crate) async fn plan_batched(
-    node: &Node,
+    node: &ClusterNode,
     context: Context,
     session: &mut Session,
 ) -> Option<(Txn, BatchedExec)> {
@@ -265,7 +264,7 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 /// Plans all queued commands. `RESTORE` can make the plans far larger than the queue, so their total size is
 /// checked after each command.
 async fn plan_all(
-    node: &Node,
+    node: &ClusterNode,
     queued: &[(Context, &Frame)],
     charge: &mut MemoryCharge,
 ) -> Result<(Vec<QueuedReply>, Vec<Command>), Value> {
@@ -298,7 +297,7 @@ async fn plan_all(
 }
 
 fn plan_one(
-    node: &Node,
+    node: &ClusterNode,
     context: &Context,
     frame: &[Bytes],
     commands: &mut Vec<Command>,
@@ -368,7 +367,7 @@ fn add(command: Command, commands: &mut Vec<Command>) -> Option<usize> {
 }
 
 /// Delivers the messages of a committed transaction, and replaces them with their replies.
-async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [QueuedReply]) {
+async fn publish(node: &ClusterNode, publication: Option<Publication>, pending: &mut [QueuedReply]) {
     let (mut indexes, mut messages) = (Vec::new(), Vec::new());
     for (index, reply) in pending.iter().enumerate() {
         if let QueuedReply::Publish(message) = reply {

@@ -3,7 +3,7 @@
 
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::OperationState;
-use quorate_node::{GroupChange, Node};
+use quorate_node::{ClusterNode, GroupChange};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};
@@ -78,7 +78,7 @@ impl Nemesis {
 }
 
 /// Once the new node has joined, removes the old one and adds the new one as a voter.
-async fn replace_node(node: Node, old: u64, new: u64, groups: u32) {
+async fn replace_node(node: ClusterNode, old: u64, new: u64, groups: u32) {
     while !node.status().nodes().await.is_ok_and(|nodes| nodes.iter().any(|view| view.id == new)) {
         tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
     }
@@ -93,7 +93,7 @@ async fn replace_node(node: Node, old: u64, new: u64, groups: u32) {
 }
 
 /// Cancels running operations such as slot migrations, whose coordinating node may be gone.
-pub(crate) async fn cancel_operations(node: &Node) {
+pub(crate) async fn cancel_operations(node: &ClusterNode) {
     for operation in node.operations().list().await.unwrap_or_default() {
         if operation.state == OperationState::Running {
             // The operation may have finished in the meantime.

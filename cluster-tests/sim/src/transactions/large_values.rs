@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use quorate_state::command::{
     Append, Command, Condition, Content, Copy, Delete, OnCollection, Rejection, Rename, Reply,
@@ -45,7 +45,7 @@ impl LargeAction {
         (list.to_owned(), element)
     }
 
-    pub(super) async fn execute(&self, node: &Node, list: &str, deadline: Instant) -> TxnResult {
+    pub(super) async fn execute(&self, node: &ClusterNode, list: &str, deadline: Instant) -> TxnResult {
         let elements = match self {
             Self::Append { element, bytes } => {
                 let command = append(list, text(*element, bytes / WORD_BYTES));
@@ -92,7 +92,7 @@ fn call(name: &str, arguments: Vec<Bytes>) -> CollectionCall {
 
 /// Executes a command, and returns its rejection, if any.
 async fn write(
-    node: &Node,
+    node: &ClusterNode,
     command: Command,
     deadline: Instant,
 ) -> Result<Option<Rejection>, (Outcome, String)> {
@@ -104,7 +104,7 @@ async fn write(
 
 /// Nothing else writes the two new keys, so this returns the list as it was when it was copied.
 async fn read_copy(
-    node: &Node,
+    node: &ClusterNode,
     list: &str,
     copy: &str,
     renamed: &str,
@@ -130,7 +130,7 @@ async fn read_copy(
 }
 
 async fn read_list(
-    node: &Node,
+    node: &ClusterNode,
     name: &str,
     is_string: bool,
     deadline: Instant,

@@ -4,7 +4,7 @@ use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_node::{Node, Read, ReadOk, WriteOk};
+use quorate_node::{ClusterNode, Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Reply, Txn};
 use tokio::time::Instant;
 
@@ -16,7 +16,7 @@ pub(super) type PipelineCommand = Vec<ListOperation>;
 
 /// Returns one response for each command.
 pub(super) async fn execute(
-    node: &Node,
+    node: &ClusterNode,
     commands: &[PipelineCommand],
     deadline: Instant,
 ) -> Vec<TxnResponse> {

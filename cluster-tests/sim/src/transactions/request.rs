@@ -7,7 +7,7 @@ use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_common::error::{Error, Result};
-use quorate_node::{Latches, Node, ReadOk, WriteOk};
+use quorate_node::{ClusterNode, Latches, ReadOk, WriteOk};
 use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ impl TxnCall {
     }
 
     /// Executes the call at a node, and returns one result for each of its transactions.
-    pub(super) async fn execute(self, node: &Node, timeout: Duration) -> Vec<TxnResponse> {
+    pub(super) async fn execute(self, node: &ClusterNode, timeout: Duration) -> Vec<TxnResponse> {
         let deadline = Instant::now() + timeout;
         let response = match &self {
             Self::ConsistentRead(keys, consistency) => {
@@ -132,7 +132,7 @@ fn unexpected() -> (Outcome, String) {
 }
 
 async fn consistent_read(
-    node: &Node,
+    node: &ClusterNode,
     keys: &[String],
     consistency: Consistency,
     deadline: Instant,
@@ -156,7 +156,7 @@ impl SeenList {
 }
 
 async fn latched(
-    node: &Node,
+    node: &ClusterNode,
     watched: &[SeenList],
     operations: &[ListOperation],
     rereads: bool,
@@ -173,7 +173,7 @@ async fn latched(
 }
 
 async fn commit(
-    node: &Node,
+    node: &ClusterNode,
     watched: &[SeenList],
     operations: &[ListOperation],
     latches: Option<Latches>,
@@ -190,7 +190,7 @@ async fn commit(
     to_response(watched, operations, &replies_of(written)?)
 }
 
-async fn copied(node: &Node, operations: &[ListOperation], deadline: Instant) -> TxnResult {
+async fn copied(node: &ClusterNode, operations: &[ListOperation], deadline: Instant) -> TxnResult {
     let (mut copies, mut commands) = (Vec::new(), Vec::new());
     for operation in operations {
         let (name, None) = operation else {
@@ -251,7 +251,7 @@ fn to_micro_op((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp>
 }
 
 async fn single(
-    node: &Node,
+    node: &ClusterNode,
     (key, element): &ListOperation,
     fast_path: bool,
     timeout: Duration,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
-use quorate_node::{Node, Starting};
+use quorate_node::{ClusterNode, Starting};
 use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -74,7 +74,7 @@ impl RespListeners {
 }
 
 impl RespServing {
-    pub(super) fn attach(&self, node: &Node) {
+    pub(super) fn attach(&self, node: &ClusterNode) {
         self.resp.register(node);
     }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ pub(super) struct ClientListeners {
 
 pub(super) async fn serve_until_stopped(
     mut clients: ClientListeners,
-    node: &Node,
+    node: &ClusterNode,
     mut signals: Signals,
     budget: ShutdownBudget,
 ) -> anyhow::Result<()> {
@@ -53,7 +53,7 @@ pub(super) async fn serve_until_stopped(
             info!(within_ms = budget.total.as_millis() as u64, "stopping; a second signal ends the process at once");
             None
         }
-        _ = node.failed() => {
+        _ = node.storage().failed() => {
             info!("stopping: the node has failed");
             None
         }
@@ -63,10 +63,10 @@ pub(super) async fn serve_until_stopped(
             None
         }
     };
-    node.drain();
+    node.storage().drain();
     tokio::spawn(exit_on_second_signal(signals));
     // A node that has failed cannot serve, so its clients should leave at once.
-    if node.failure().is_none() && served.is_none() && !has_resp_failed {
+    if node.storage().failure().is_none() && served.is_none() && !has_resp_failed {
         redirect_clients(node, budget.delay).await;
     }
     let deadline = Instant::now() + budget.total;
@@ -77,7 +77,7 @@ pub(super) async fn serve_until_stopped(
     let (served, ()) = tokio::join!(http, resp.stop());
     info!("client requests have finished; stopping the groups");
     let stopped = node.shutdown_by(deadline).await;
-    if let Some(reason) = node.failure() {
+    if let Some(reason) = node.storage().failure() {
         bail!(reason);
     }
     if has_resp_failed {
@@ -88,13 +88,13 @@ pub(super) async fn serve_until_stopped(
 }
 
 /// Gives clients and load balancers time to move to other nodes, if there are any.
-async fn redirect_clients(node: &Node, delay: Duration) {
+async fn redirect_clients(node: &ClusterNode, delay: Duration) {
     let delay_elapsed = sleep(delay);
     if node.transfer_roles(Instant::now() + ROLE_TRANSFER_TIMEOUT).await {
         info!(delay_ms = delay.as_millis() as u64, "serving until the shutdown delay has passed");
         tokio::select! {
             () = delay_elapsed => {}
-            _ = node.failed() => {}
+            _ = node.storage().failed() => {}
         }
     }
 }

@@ -4,14 +4,14 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_common::config::Config;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::limits::{PEER_WAIT_REPORT_INTERVAL, READY_POLL_INTERVAL};
 
 /// Logs the missing peers whenever they change, and periodically. Prints `banner` when the node is ready.
-pub(super) async fn report_until_ready(node: Node, banner: Option<String>) {
+pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>) {
     let (mut reported, mut reported_at) = (String::new(), Instant::now());
     loop {
         // Sleeping first gives running peers the time to connect.

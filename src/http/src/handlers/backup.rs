@@ -119,8 +119,11 @@ pub(crate) async fn import_functions(State(app): State<AppState>, request: Reque
     let function = function_command(Decoder::new(body))
         .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
-    let redis =
-        app.node.redis().ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
+    let redis = app
+        .node
+        .resp_bridge()
+        .redis()
+        .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     // A transaction, so that a refused `SELECT` cannot send the library to another database.
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };

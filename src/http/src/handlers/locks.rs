@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::LOCK_OWNER_BYTES_MAX;
-use quorate_node::{LockAcquisition, LockInfo, LockResult, Node, lock_key};
+use quorate_node::{ClusterNode, LockAcquisition, LockInfo, LockResult, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -66,7 +66,7 @@ struct LockRequest {
 }
 
 impl LockRequest {
-    fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
+    fn parse(node: &ClusterNode, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let text = |index| text_segment(&parts.uri, index);
         let unknown = || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not valid UTF-8");
@@ -90,7 +90,7 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     let lock_request = LockRequest::parse(&app.node, &parts, &[]).map_err(Error::without_outcome)?;
     let deadline = lock_request.query.deadline().map_err(Error::without_outcome)?;
     let free = || Error::of_read(ErrorKind::Miss, "the lock is not held");
-    let lock = app.node.lock(&lock_request.key, deadline).await?.ok_or_else(free)?;
+    let lock = app.node.locks().get(&lock_request.key, deadline).await?.ok_or_else(free)?;
     lock_request.respond(lock)
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     }
     let wait_until = Instant::now() + wait;
     let acquire = LockAcquisition { key: lock_request.key.clone(), owner, ttl_ms, wait_until };
-    match app.node.acquire_lock(&acquire, deadline + wait).await? {
+    match app.node.locks().acquire(&acquire, deadline + wait).await? {
         LockResult::Acquired(lock) => lock_request.respond(lock),
         LockResult::Busy(LockInfo { owner, expires_in_ms, .. }) => {
             let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
@@ -123,6 +123,6 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
     let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
-    let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
+    let released = app.node.locks().release(&lock_request.key, owner, lock_request.query.deadline()?).await?;
     json(&Released { released })
 }

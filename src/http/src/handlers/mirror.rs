@@ -75,7 +75,7 @@ pub(crate) struct MergedView {
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
-    let cluster_id = app.node.cluster_id().ok_or_else(not_ready)?;
+    let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
 }
 
@@ -95,11 +95,11 @@ pub(crate) async fn states(State(app): State<AppState>, request: Request) -> Api
         let [(key, deleted)] = &keys[..] else {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "parts requires exactly one key").into());
         };
-        let parts = app.node.mirrored_parts(&namespace, key, *deleted, deadline).await?;
+        let parts = app.node.mirror().parts(&namespace, key, *deleted, deadline).await?;
         let body = Body::from_stream(stream::try_unfold(parts, next_frame));
         return Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response());
     }
-    let mut states = app.node.mirrored_states(&namespace, &keys, only_gone, deadline).await?;
+    let mut states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS), (KEYS, HeaderValue::from(states.len()))];
     let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
@@ -131,9 +131,9 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
     let counts = if is_mirrored_part(&body) {
-        app.node.merge_part(&namespace, &from, body, deadline).await?
+        app.node.mirror().merge_part(&namespace, &from, body, deadline).await?
     } else {
-        app.node.merge(&namespace, &from, decode_states(body)?, deadline).await?
+        app.node.mirror().merge(&namespace, &from, decode_states(body)?, deadline).await?
     };
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }

@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -54,7 +54,7 @@ impl AdminRequest {
 
     /// Responds to a request that started an operation: 202, or 200 if `?wait=` was given and the operation
     /// finished in time.
-    pub(crate) async fn operation_response(&self, node: &Node, operation: Operation) -> ApiResult {
+    pub(crate) async fn operation_response(&self, node: &ClusterNode, operation: Operation) -> ApiResult {
         let operation = match self.query.wait("wait")? {
             // The operation has started even if waiting for it fails.
             Some(wait) => {

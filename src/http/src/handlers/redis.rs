@@ -49,7 +49,7 @@ async fn execute(
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
     let commands = parse(body)?;
-    let redis = app.node.redis();
+    let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     let base64 = parts.headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
     Ok(redis.run_json(JsonCommands { caller, commands, is_transaction, base64 }).await)

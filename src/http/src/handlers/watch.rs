@@ -16,7 +16,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Now, Verb};
 use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
-use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_node::{ClusterNode, DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::command::Invalidation;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
 use quorate_util::clock;
@@ -101,7 +101,7 @@ struct WatchRequest {
 
 /// A stream of events to one client.
 struct WatchStream {
-    node: Node,
+    node: ClusterNode,
     caller: Caller,
     watcher: Watcher,
     received_at: Instant,
@@ -120,10 +120,10 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
         None => caller.check_prefix(Verb::Read, namespace, &watch.prefix)?,
     }
     // The stream would end at once, and the client would reconnect to this node instead of trying another.
-    if app.node.is_draining() {
+    if app.node.storage().is_draining() {
         return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping").into());
     }
-    let mut watcher = app.node.watch(watch, cursor);
+    let mut watcher = app.node.watches().watch(watch, cursor);
     let late = || {
         Error::of_read(
             ErrorKind::NoLeader,
@@ -141,7 +141,7 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
     Ok(([(header::CONTENT_TYPE, EVENT_STREAM), no_store], body).into_response())
 }
 
-fn parse(node: &Node, parts: &Parts) -> Result<WatchRequest> {
+fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
     let name = text_segment(&parts.uri, NAMESPACE_SEGMENT);
     let name = name.ok_or_else(|| bad_request("the namespace is not percent-encoded UTF-8"))?;
     let namespace = node.namespace(&name)?;
@@ -170,7 +170,10 @@ impl WatchStream {
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let now = Instant::now();
-            if self.ends.is_some_and(|ends| ends <= now) || self.node.is_draining() || !self.is_permitted() {
+            if self.ends.is_some_and(|ends| ends <= now)
+                || self.node.storage().is_draining()
+                || !self.is_permitted()
+            {
                 return None;
             }
             let next_check = now + WATCH_ENDS_WITHIN;

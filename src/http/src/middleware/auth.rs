@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::admission::Ticket;
 use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_util::clock;
 
 use crate::AppState;
@@ -135,7 +135,7 @@ fn forbidden(response: &Response) -> Option<Denied> {
 
 /// Authenticates and authorises the caller. Returns `None` if the endpoint is public and the request has no
 /// valid token.
-fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
+fn authorize(node: &ClusterNode, request: &Request) -> Result<Option<Caller>, Denied> {
     let access = required_access(request.uri().path(), request.method());
     let open = match access {
         RouteAccess::Open | RouteAccess::Health => true,
@@ -207,7 +207,7 @@ fn credential(headers: &HeaderMap) -> Option<&[u8]> {
 }
 
 /// Returns the request's caller. Fails if authentication is on and the middleware set none.
-pub(crate) fn caller(node: &Node, extensions: &Extensions) -> Result<Caller> {
+pub(crate) fn caller(node: &ClusterNode, extensions: &Extensions) -> Result<Caller> {
     if !node.authenticator().is_enabled() {
         return Ok(Caller::Trusted);
     }
@@ -215,7 +215,7 @@ pub(crate) fn caller(node: &Node, extensions: &Extensions) -> Result<Caller> {
 }
 
 /// Checks that the caller may see the details of the node's health.
-pub(crate) fn authorize_health_details(node: &Node, extensions: &Extensions) -> Result<()> {
+pub(crate) fn authorize_health_details(node: &ClusterNode, extensions: &Extensions) -> Result<()> {
     let caller = caller(node, extensions).map_err(Error::without_outcome)?;
     Ok(caller.check_cluster(Verb::Admin).or_else(|_| caller.check_cluster(Verb::Metrics))?)
 }

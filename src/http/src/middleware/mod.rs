@@ -18,7 +18,7 @@ use csrf::AllowedHosts;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
@@ -34,7 +34,7 @@ pub(crate) struct InstrumentedRouter {
     pub(crate) router: Router,
     pub(crate) metrics: Arc<HttpMetrics>,
     /// The node, once it has started.
-    pub(crate) node: Option<Node>,
+    pub(crate) node: Option<ClusterNode>,
     /// The accepted hostnames, or `None` to accept any.
     pub(crate) allowed_hosts: Option<AllowedHosts>,
 }

@@ -352,14 +352,14 @@ impl ClusterCheckpoint {
                     kept_alive_at = Instant::now();
                 }
                 let request = PageRequest { from: start, last };
-                let (started, before) = (Instant::now(), self.backups.requests.entries_written());
+                let (started, before) = (Instant::now(), self.backups.storage.entries_written());
                 let page = self.backups.checkpoint_page(&self.views[&group], request).await;
                 from = page.as_ref().ok().and_then(|page| page.next);
                 if pages.send(page).await.is_err() {
                     return;
                 }
                 // Throttle the backup while clients are writing.
-                if self.backups.requests.entries_written() > before + IDLE_ENTRIES_MAX {
+                if self.backups.storage.entries_written() > before + IDLE_ENTRIES_MAX {
                     sleep(started.elapsed() * BACKUP_THROTTLE_FACTOR).await;
                 }
             }

@@ -8,6 +8,7 @@ use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::*;
 use quorate_common::error::{Error, Result};
+use quorate_common::metrics::Scrape;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{ChangeError, Group};
@@ -92,6 +93,14 @@ impl Status {
             }
         }
         impaired
+    }
+
+    /// Returns the metrics of the control plane as Prometheus text.
+    pub(crate) fn metrics(&self) -> String {
+        let mut scrape = Scrape::default();
+        let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
+        scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
+        scrape.encode()
     }
 
     /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.

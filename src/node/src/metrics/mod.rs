@@ -30,7 +30,7 @@ impl NodeInner {
         self.requests.operations.metrics(&mut scrape);
         self.loaders.metrics(&mut scrape);
         let help = "Operations that exceeded the slow log threshold.";
-        scrape.counter("quorate_slow_operations_total", help).value(self.cluster.slow_log.total());
+        scrape.counter("quorate_slow_operations_total", help).value(self.slow_log.total());
         groups::metrics(&self.storage.replicas.all(), &mut scrape);
         self.storage.leader_changes.metrics(&mut scrape);
         groups::followers(&self.storage.replicas.deps().appends, &mut scrape);
@@ -48,8 +48,6 @@ impl NodeInner {
         scrape.gauge("quorate_memory_bytes", help).value(self.storage.memory_bytes());
         let help = "Memory limit of the node, in bytes.";
         scrape.gauge("quorate_memory_max_bytes", help).value(self.storage.config.memory_max);
-        let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
-        scrape.gauge("quorate_eviction_enabled", help).value(self.cluster.status.evicts());
 
         let clients = &self.client_memory;
         scrape.gauge("quorate_client_memory_bytes", "Bytes in client buffers.").value(clients.used());

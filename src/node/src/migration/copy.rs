@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -51,7 +52,7 @@ type ReadKeys = (Vec<Batch>, Vec<Key>);
 
 /// The destination group of a migration in progress. Nothing is decided until the commit is sent to it.
 struct Destination<'a> {
-    requests: &'a Requests,
+    copier: &'a SlotCopier,
     group: GroupId,
     id: TxnId,
     /// How far the destination's clock is ahead of the source's, in ms.
@@ -63,7 +64,7 @@ struct Destination<'a> {
 
 /// Throttles a copy while other writes use this node's disk. It checks the log after each round of chunks.
 struct CopyThrottle<'a> {
-    requests: &'a Requests,
+    copier: &'a SlotCopier,
     /// The number of chunks in flight, which is also the size of a round.
     concurrency: usize,
     /// When the round started. `entries` is the log's entry count at that time, and `chunks` counts the
@@ -77,14 +78,14 @@ struct CopyThrottle<'a> {
 
 impl<'a> CopyThrottle<'a> {
     /// Starts a round, at full concurrency if the disk was idle in the last one.
-    fn begin(requests: &'a Requests) -> Self {
-        let is_idle = requests.is_disk_idle();
+    fn begin(copier: &'a SlotCopier) -> Self {
+        let is_idle = copier.is_disk_idle();
         Self {
-            requests,
+            copier,
             was_undisturbed: is_idle,
             concurrency: if is_idle { MIGRATION_CHUNKS_IN_FLIGHT } else { 1 },
             started: Instant::now(),
-            entries: requests.entries_written(),
+            entries: copier.requests.storage.entries_written(),
             chunks: 0,
         }
     }
@@ -98,8 +99,9 @@ impl<'a> CopyThrottle<'a> {
         // Allow some slack: the copy's own entries may reach the local log before they are applied, or after
         // a majority has acknowledged them.
         self.entries += self.chunks as u64;
-        let are_others = self.requests.entries_written() > self.entries + self.concurrency as u64;
-        *self.requests.disk_seen_idle.lock() = (!are_others).then(Instant::now);
+        let are_others =
+            self.copier.requests.storage.entries_written() > self.entries + self.concurrency as u64;
+        *self.copier.disk_seen_idle.lock() = (!are_others).then(Instant::now);
         if !are_others {
             self.begin_round(self.concurrency > 1);
         }
@@ -122,12 +124,23 @@ impl<'a> CopyThrottle<'a> {
     }
 
     fn begin_round(&mut self, was_undisturbed: bool) {
-        let next = Self::begin(self.requests);
+        let next = Self::begin(self.copier);
         *self = Self { was_undisturbed, entries: next.entries.max(self.entries), ..next };
     }
 }
 
-impl Requests {
+/// Copies slots from the groups that this node leads.
+pub(super) struct SlotCopier {
+    requests: Arc<Requests>,
+    /// When a copy last saw no other writes to the log. Cleared when it sees any.
+    disk_seen_idle: Mutex<Option<Instant>>,
+}
+
+impl SlotCopier {
+    pub(super) fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, disk_seen_idle: Mutex::default() }
+    }
+
     /// Migrates as many of these slots as can be copied quickly. If the outcome is unknown, the groups
     /// resolve the ownership themselves.
     pub(super) async fn migrate_slots(
@@ -138,7 +151,7 @@ impl Requests {
     ) -> Result<MigratedSlots> {
         let (from, id) = (replica.id(), TxnId(random::bits128()));
         let bytes = if self.is_disk_idle() {
-            migration_idle_step_bytes(self.config.memory_max)
+            migration_idle_step_bytes(self.requests.config.memory_max)
         } else {
             MIGRATION_STEP_BYTES
         };
@@ -148,7 +161,7 @@ impl Requests {
         if !is_unknown {
             let commits = result.is_ok();
             let groups = if commits { vec![from] } else { vec![from, to] };
-            self.resolve_later(DecidedTxn {
+            self.requests.resolve_later(DecidedTxn {
                 id,
                 commits,
                 groups,
@@ -162,10 +175,6 @@ impl Requests {
     /// Returns whether a migration has recently seen no other writes to this node's log.
     fn is_disk_idle(&self) -> bool {
         self.disk_seen_idle.lock().is_some_and(|seen| seen.elapsed() < MIGRATION_IDLE_VALID_FOR)
-    }
-
-    pub(crate) fn entries_written(&self) -> u64 {
-        self.storage.replicas.deps().log.stats().operations
     }
 
     async fn copy_and_cut_over(
@@ -203,18 +212,18 @@ impl Requests {
 
 impl<'a> Destination<'a> {
     async fn begin(
-        requests: &'a Requests,
+        copier: &'a SlotCopier,
         followed: &MigrationSource,
         group: GroupId,
         id: TxnId,
     ) -> Result<Self> {
         let mut destination = Self {
-            requests,
+            copier,
             group,
             id,
             ahead_ms: 0,
             time_ms: 0,
-            sent: SentCollections::new(requests.storage.clone(), followed.replica().id()),
+            sent: SentCollections::new(copier.requests.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
         let confirmed = followed.replica().reads().confirm(LeadershipProof::Quorum).await;
@@ -254,7 +263,7 @@ impl<'a> Destination<'a> {
     /// Applies a one-command batch at the destination. Returns the reply and the group time.
     async fn apply_batch(&self, batch: Batch) -> Result<(Reply, u64)> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let mut response = self.requests.write_group(self.group, batch, deadline).await?;
+        let mut response = self.copier.requests.write_group(self.group, batch, deadline).await?;
         match response.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, response.time_ms)),
@@ -305,7 +314,7 @@ impl<'a> Destination<'a> {
         entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let staged = self.requests.stage(self.group, start, writer, &mut deadline).await?;
+        let staged = self.copier.requests.stage(self.group, start, writer, &mut deadline).await?;
         entry.content = Content::Staged(staged.id);
         entry.value = Bytes::new();
         let time_ms = self.send(encoded(self.id, vec![copied.shifted(self.ahead_ms)])).await?;
@@ -333,7 +342,7 @@ impl<'a> Destination<'a> {
         let mut large = Vec::new();
         let read = |rest| self.read(followed, rest);
         let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());
-        let (mut throttle, mut in_flight) = (CopyThrottle::begin(self.requests), FuturesUnordered::new());
+        let (mut throttle, mut in_flight) = (CopyThrottle::begin(self.copier), FuturesUnordered::new());
         let mut time_ms = self.time_ms;
         loop {
             tokio::select! {
@@ -366,7 +375,7 @@ impl<'a> Destination<'a> {
     ) -> Result<Option<(ReadKeys, UnreadKeys)>> {
         let Some(from) = rest else { return Ok(None) };
         let bytes =
-            if self.requests.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
+            if self.copier.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
         let (map, slots, id, ahead_ms) =
             (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
         let read = blocking::run(move || {
@@ -391,7 +400,7 @@ impl<'a> Destination<'a> {
         let started_ms = self.time_ms;
         let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
         // Without heartbeats, the source would abort a cut-over that takes a few more round trips.
-        let _heartbeats = (!large.is_empty()).then(|| self.requests.send_txn_heartbeats(self.id));
+        let _heartbeats = (!large.is_empty()).then(|| self.copier.requests.send_txn_heartbeats(self.id));
         self.copy_large(&large, None).await?;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();

@@ -11,6 +11,7 @@ mod large_values;
 use std::sync::Arc;
 use std::time::Duration;
 
+use copy::SlotCopier;
 use quorate_base::GroupId;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::Operation;
@@ -37,6 +38,7 @@ use crate::storage::Storage;
 pub struct Migration {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
+    copier: SlotCopier,
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
@@ -53,7 +55,16 @@ impl Migration {
         operations: Arc<Operations>,
         membership: Arc<Membership>,
     ) -> Self {
-        Self { storage, requests, metadata, admin, operations, membership, migrating: GroupLocks::default() }
+        Self {
+            storage,
+            copier: SlotCopier::new(requests.clone()),
+            requests,
+            metadata,
+            admin,
+            operations,
+            membership,
+            migrating: GroupLocks::default(),
+        }
     }
 
     /// Starts migrating slots to a group.
@@ -175,7 +186,7 @@ impl Migration {
             self.record_slots(&replica).await?;
             return Ok(0);
         }
-        let MigratedSlots { slots, epochs } = self.requests.migrate_slots(&replica, to, &slots).await?;
+        let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
         self.metadata
             .update(|metadata| {
                 let is_new = metadata.record_migration([from, to], epochs, &slots);

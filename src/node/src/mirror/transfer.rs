@@ -17,7 +17,7 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::GroupQuery;
+use quorate_group::{GroupQuery, wire};
 use quorate_state::chunk::{Value, ValueWriter, is_last};
 use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{Lookup, ValuePart};
@@ -26,16 +26,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, MirroredState, STAMPS, decide, encode_states,
-    in_namespace, malformed, no_result, read_states,
+    EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, Mirror, MirroredState, STAMPS, decide,
+    encode_states, in_namespace, malformed, no_result, read_states,
 };
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT};
 use crate::routing::Requests;
-use crate::routing::router::Attempt;
-use crate::routing::view_reader::{ViewReader, ViewRequest};
+use crate::routing::router::{Attempt, attempt_of};
+use crate::routing::view_reader::ViewReader;
 use crate::rpc::{Declined, Forwarded, GroupRead};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
-use crate::{Node, ReadOk};
+use crate::{ReadOk, rpc};
 
 /// The first byte of a part, which distinguishes it from a list of states.
 const PART_FORMAT: u8 = 2;
@@ -202,14 +202,21 @@ impl Requests {
         deadline: Instant,
     ) -> Attempt<(ViewReader, Bytes)> {
         let view = self.view_reader(node, FrozenViews::new_id());
-        match timeout_at(deadline, self.call_view(&view, ViewRequest::Mirror(start))).await {
+        let call = async {
+            if node == self.storage.id {
+                return attempt_of(self.start_transfer(view.id, start).await);
+            }
+            let body = wire::encode(|out| put_value(out, &(view.id, start)));
+            self.call_remote_view(&view, rpc::MIRROR_VIEW, body).await
+        };
+        match timeout_at(deadline, call).await {
             Ok(attempt) => attempt.and_then(|part| Ok((view, part))),
             Err(_) => Attempt::Unavailable("the transfer timed out".to_owned()),
         }
     }
 }
 
-/// The state of one key, in parts for [`Node::merge_part`] or [`Node::merge`]. Dropping it cancels the transfer.
+/// The state of one key, in parts for [`Mirror::merge_part`] or [`Mirror::merge`]. Dropping it cancels the transfer.
 pub struct MirroredParts {
     requests: Arc<Requests>,
     view: ViewReader,
@@ -232,21 +239,21 @@ impl MirroredParts {
     }
 }
 
-impl Node {
+impl Mirror<'_> {
     /// Returns the state of one key in parts of limited size. There are none if the key is merely absent.
     ///
     /// # Errors
     /// If the namespace is unknown, or the key's group has no leader.
-    pub async fn mirrored_parts(
+    pub async fn parts(
         &self,
         namespace: &str,
         key: &Bytes,
         deleted: Option<KnownDeletion>,
         deadline: Instant,
     ) -> Result<MirroredParts> {
-        let own = self.namespace(namespace)?;
+        let own = self.node.namespace(namespace)?;
         let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
-        let requests = self.inner.requests.clone();
+        let requests = self.node.inner.requests.clone();
         let stamp_key = in_namespace(stamps, key)?;
         let group = requests.group_of(stamp_key.slot())?;
         let start = TransferStart {
@@ -280,8 +287,8 @@ impl Node {
         if sequence == 0 && !self.would_take(namespace, from, &key, &state, deadline).await? {
             return self.merge(namespace, from, vec![(key, state)], deadline).await;
         }
-        let requests = &self.inner.requests;
-        let own_key = in_namespace(self.namespace(namespace)?, &key)?;
+        let requests = &self.node.inner.requests;
+        let own_key = in_namespace(self.node.namespace(namespace)?, &key)?;
         let start = requests.imported_start(own_key.namespace(), value_bytes);
         let mut staged = requests.resume_staging(requests.group_of(own_key.slot())?, start, id, sequence);
         requests.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
@@ -300,7 +307,7 @@ impl Node {
         state: &MirroredState,
         deadline: Instant,
     ) -> Result<bool> {
-        let own = self.namespace(namespace)?;
+        let own = self.node.namespace(namespace)?;
         let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
         let found =
             self.read_with_stamps(std::iter::once(key), (own, stamps), ValuePart::Metadata, deadline).await?;

@@ -7,13 +7,12 @@
 //! others.
 
 mod circuit_breaker;
-pub(crate) mod lease;
 mod origin;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use circuit_breaker::Breaker;
@@ -31,6 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{CONCURRENT_LOADS_MAX, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
+use crate::metadata::ClusterMetadata;
 use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk};
 
 /// The result of loading one key.
@@ -71,6 +71,8 @@ impl LoadedKey {
 /// A node's read-through loaders, one per namespace.
 #[derive(Debug, Default)]
 pub(crate) struct Loaders {
+    /// Whether any namespace has read-through enabled, so that other reads pay only for this check.
+    is_enabled: AtomicBool,
     fetcher: Fetcher,
     all: Mutex<BTreeMap<NamespaceId, Arc<Loader>>>,
     /// The number of origin fetches by result: found, absent and failed.
@@ -113,14 +115,27 @@ impl Loaders {
     }
 }
 
-impl Node {
+/// Fetches missing keys from their origins.
+#[derive(Clone, Copy)]
+pub struct ReadThrough<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) loaders: &'a Loaders,
+}
+
+impl ReadThrough<'_> {
     /// Returns whether a namespace has read-through enabled.
     pub fn has_loader(&self, namespace: NamespaceId) -> bool {
-        self.inner.requests.has_loaders.load(Relaxed) && self.loader_of(namespace).is_some()
+        self.loaders.is_enabled.load(Relaxed) && self.loader_of(namespace).is_some()
+    }
+
+    /// Enables or disables read-through, after the cluster metadata has changed.
+    pub(crate) fn configure(&self, metadata: &ClusterMetadata) {
+        let is_enabled = metadata.settings.values().any(|settings| settings.loader.is_some());
+        self.loaders.is_enabled.store(is_enabled, Relaxed);
     }
 
     fn loader_of(&self, namespace: NamespaceId) -> Option<LoaderSettings> {
-        let metadata = self.inner.requests.metadata()?;
+        let metadata = self.node.inner.requests.metadata()?;
         metadata.settings.get(&namespace)?.loader.clone()
     }
 
@@ -154,25 +169,27 @@ impl Node {
 
     async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
-        let loader = self.inner.loaders.with(key.namespace(), settings);
+        let loader = self.loaders.with(key.namespace(), settings);
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
         let open_for = loader.breaker.lock().open_for(Instant::now());
         if let Some(open_for) = open_for {
-            let is_there = self.read(read, deadline).await?.entry.is_some();
+            let is_there = self.node.read(read, deadline).await?.entry.is_some();
             let refused = failed("the origin failed repeatedly and its circuit breaker is open")
                 .retry_after_ms(open_for.as_millis() as u64 + 1);
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
         let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
-        let owner = self.id().to_string();
+        let owner = self.node.id().to_string();
         loop {
-            let (found, lease) = self.read_or_fill_as(&owner, read.clone(), options, deadline).await?;
+            let (found, lease) =
+                self.node.fill_leases().read_or_fill_as(&owner, read.clone(), options, deadline).await?;
             match lease {
                 FillLease::Granted(token) => {
-                    let (node, key) = (self.clone(), key.clone());
+                    let (node, key) = (self.node.clone(), key.clone());
                     // The fetch continues if its reader disconnects, because other readers wait for it.
-                    let fetched = tokio::spawn(async move { node.fill(&loader, &key, token).await });
+                    let fetched =
+                        tokio::spawn(async move { node.read_through().fill(&loader, &key, token).await });
                     if found.entry.is_some() {
                         // A refresh runs in the background. If it fails, the cached value stays.
                         return Ok(LoadedKey::Unchanged);
@@ -184,7 +201,7 @@ impl Node {
                     if Instant::now() >= deadline {
                         return Err(failed("timed out waiting for another reader's fetch"));
                     }
-                    if self.is_uncacheable(key, deadline).await? {
+                    if self.node.fill_leases().is_uncacheable(key, deadline).await? {
                         let response = timeout_at(deadline, self.fetch(&loader, key)).await;
                         let response = response.unwrap_or_else(|_| Err(failed("the origin timed out")))?;
                         return Ok(LoadedKey::uncached(response.value));
@@ -196,11 +213,11 @@ impl Node {
     }
 
     async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
-        let Loaders { fetcher, fetch_counts: ended, .. } = &self.inner.loaders;
+        let Loaders { fetcher, fetch_counts: ended, .. } = self.loaders;
         let until = Instant::now() + loader.settings.timeout();
         let fetched = async {
             let _permit = loader.permits.acquire().await.map_err(|error| error.to_string())?;
-            fetcher.fetch(&loader.settings, key, self.config().value_max).await
+            fetcher.fetch(&loader.settings, key, self.node.config().value_max).await
         };
         let fetched =
             timeout_at(until, fetched).await.unwrap_or_else(|_| Err("the origin timed out".to_owned()));
@@ -219,20 +236,24 @@ impl Node {
         let fetched = self.fetch(loader, key).await;
         let deadline = Instant::now() + LOAD_WRITE_WITHIN;
         let (written, loaded) = match fetched {
-            Ok(OriginResponse { value, expiry: None }) => {
-                (self.write_uncacheable(key, token, deadline).await, LoadedKey::uncached(value))
-            }
+            Ok(OriginResponse { value, expiry: None }) => (
+                self.node.fill_leases().write_uncacheable(key, token, deadline).await,
+                LoadedKey::uncached(value),
+            ),
             Ok(OriginResponse { value: Some((value, content)), expiry: Some(expiry) }) => {
                 let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
-                (self.write_filled(set, token, deadline).await, LoadedKey::Stored)
+                (self.node.fill_leases().write_filled(set, token, deadline).await, LoadedKey::Stored)
             }
             Ok(OriginResponse { value: None, .. }) => {
                 let absent_ms = loader.settings.absent_ms();
-                (self.write_absent(key, absent_ms, Some(token), deadline).await, LoadedKey::Stored)
+                (
+                    self.node.fill_leases().write_absent(key, absent_ms, Some(token), deadline).await,
+                    LoadedKey::Stored,
+                )
             }
             Err(error) => {
                 // Let the waiters proceed. If the release fails, they wait until the lease expires.
-                let _ = self.release_fill_lease(key, token, deadline).await;
+                let _ = self.node.fill_leases().release_fill_lease(key, token, deadline).await;
                 return Err(error);
             }
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::{CallError, Health, Lane, Service, Transport};
 use tokio::sync::Notify;
@@ -25,6 +26,19 @@ pub(super) struct LeaderCache {
 impl Requests {
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         self.leaders.all.read().get(&group).copied()
+    }
+
+    /// Returns the leader of a key's group and its HTTP address, for redirects. Returns `None` if no leader
+    /// is known, or the leader is unresponsive.
+    pub(crate) fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
+        let group = self.group_of(key.slot()).ok()?;
+        let own = self.storage.replicas.get(group).and_then(|replica| replica.status().leader());
+        let leader = own.or_else(|| self.known_leader(group))?;
+        if self.is_unresponsive(leader) {
+            return None;
+        }
+        let http = self.metadata()?.nodes.get(&leader)?.http.clone();
+        Some((leader, http))
     }
 
     pub(crate) fn cache_leader(&self, group: GroupId, leader: Option<NodeId>) {

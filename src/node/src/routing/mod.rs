@@ -24,12 +24,10 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use admission::FullPeers;
 use follower_read::ReadIndexClient;
 use forward::Forwarder;
-pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
 use leader_cache::LeaderCache;
 use parking_lot::Mutex;
 use proposal::Proposals;
@@ -41,11 +39,9 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::rate_limit::RateLimiter;
 use quorate_net::transport::Transport;
 use quorate_util::clock;
-pub use read_fast_path::ConfirmedReads;
 use stale_read::MonotonicReads;
 use tokio::time::{Instant, timeout};
 
-use crate::broadcast::Broadcasts;
 use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::local_copy::LocalMetadata;
@@ -55,7 +51,9 @@ use crate::txn::consistent_read::KnownVersions;
 use crate::txn::heartbeat::TxnHeartbeats;
 use crate::txn::pipeline::SegmentQueues;
 use crate::txn::resolver::ResolverQueue;
-use crate::watch::WatchDispatcher;
+
+pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
+pub use read_fast_path::ConfirmedReads;
 
 /// The state that is needed to route requests.
 pub(crate) struct Requests {
@@ -73,19 +71,13 @@ pub(crate) struct Requests {
     pub(crate) resolved: ResolverQueue,
     pub(crate) txn_heartbeats: TxnHeartbeats,
     pub(crate) segments: SegmentQueues,
-    /// When a slot migration last saw no other writes to the log. Cleared when it sees any.
-    pub(crate) disk_seen_idle: Mutex<Option<Instant>>,
     /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
-    pub(crate) dispatcher: WatchDispatcher,
-    pub(crate) broadcasts: Broadcasts,
     pub(crate) full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
     pub(crate) rates: RateLimiter<NamespaceId>,
-    /// Whether any namespace has read-through enabled, so that other reads pay only for this check.
-    pub(crate) has_loaders: AtomicBool,
     pub(crate) lookups: Lookups,
     pub(crate) operations: OperationMetrics,
 }
@@ -107,15 +99,11 @@ impl Requests {
             resolved: ResolverQueue::default(),
             txn_heartbeats: TxnHeartbeats::default(),
             segments: SegmentQueues::default(),
-            disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
-            dispatcher: WatchDispatcher::default(),
-            broadcasts: Broadcasts::default(),
             full_peers: FullPeers::default(),
             memory_max: Mutex::default(),
             rates: RateLimiter::default(),
-            has_loaders: AtomicBool::new(false),
             lookups: Lookups::default(),
             operations: OperationMetrics::default(),
         }

@@ -7,7 +7,7 @@ use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::wire;
-use quorate_net::transport::Lane;
+use quorate_net::transport::{Lane, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -15,7 +15,6 @@ use super::Requests;
 use super::fetch::FetchStart;
 use super::router::{Attempt, attempt_of};
 use crate::limits::FROZEN_VIEW_PIECE_TIMEOUT;
-use crate::mirror::transfer::TransferStart;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
@@ -25,8 +24,6 @@ use crate::storage::Storage;
 pub(crate) enum ViewRequest {
     /// Takes a view of a collection at the leader of its group.
     Fetch(FetchStart),
-    /// Takes a view of a value for a mirror, at the leader of its group.
-    Mirror(TransferStart),
     /// Returns the piece at a cursor.
     Piece(Vec<u8>),
     Release,
@@ -82,15 +79,24 @@ impl Requests {
 
     /// Sends a request to the node of a view.
     pub(crate) async fn call_view(&self, reader: &ViewReader, request: ViewRequest) -> Attempt<Bytes> {
-        let &ViewReader { node, id, is_bulk, .. } = reader;
-        if node == self.id {
-            return attempt_of(self.serve_view(id, request).await);
+        if reader.node == self.id {
+            return attempt_of(self.serve_view(reader.id, request).await);
         }
-        let body = wire::encode(|out| put_value(out, &(id, request)));
-        let response = if is_bulk {
-            self.transport.call(node, Lane::Bulk, rpc::FROZEN_VIEW, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+        let body = wire::encode(|out| put_value(out, &(reader.id, request)));
+        self.call_remote_view(reader, rpc::FROZEN_VIEW, body).await
+    }
+
+    /// Sends an encoded request to the node of a view, which is another one.
+    pub(crate) async fn call_remote_view(
+        &self,
+        reader: &ViewReader,
+        service: Service,
+        body: Bytes,
+    ) -> Attempt<Bytes> {
+        let response = if reader.is_bulk {
+            self.transport.call(reader.node, Lane::Bulk, service, body, FROZEN_VIEW_PIECE_TIMEOUT).await
         } else {
-            self.call_unless_failed(node, rpc::FROZEN_VIEW, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+            self.call_unless_failed(reader.node, service, body, FROZEN_VIEW_PIECE_TIMEOUT).await
         };
         match response.map(|response| rpc::forwarded(response, Decoder::bytes)) {
             Ok(Ok(response)) => attempt_of(response),
@@ -107,7 +113,6 @@ impl Requests {
     async fn serve_view(&self, id: u64, request: ViewRequest) -> Forwarded<Bytes> {
         match request {
             ViewRequest::Fetch(start) => self.start_fetch(id, start).await,
-            ViewRequest::Mirror(start) => self.start_transfer(id, start).await,
             ViewRequest::Piece(cursor) => {
                 self.storage.views.piece(id, cursor.into()).await.map_err(Declined::Error)
             }

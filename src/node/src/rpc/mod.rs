@@ -35,6 +35,10 @@ pub(crate) const ADMIN: Service = 27;
 /// Takes a frozen view, reads a piece of one, or releases one.
 pub(crate) const FROZEN_VIEW: Service = 36;
 
+/// Takes a frozen view of a value for a mirror, at the leader of its group.
+pub(crate) const MIRROR_VIEW: Service = 37;
+/// Starts or cancels a wait for the elements of keys, at the leader of their group. JSON.
+pub(crate) const BLOCKED_KEYS: Service = 38;
 pub(crate) const SCRIPT: Service = 29;
 
 /// Delivers a batch of Pub/Sub messages to the RESP server of a node.

@@ -50,7 +50,7 @@ pub struct MemoryUsage {
 }
 
 /// This node's storage.
-pub(crate) struct Storage {
+pub struct Storage {
     pub(crate) id: NodeId,
     pub(crate) config: Arc<Config>,
     pub(crate) transport: Transport,
@@ -114,7 +114,8 @@ impl Storage {
         self.identity.lock().identity.store.clone()
     }
 
-    pub(crate) fn cluster_id(&self) -> Option<String> {
+    /// Returns the random cluster id, or `None` if the node has not joined a cluster.
+    pub fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
     }
 
@@ -133,7 +134,7 @@ impl Storage {
     }
 
     /// Returns whether this node leads a group, as far as it knows.
-    pub(crate) fn leads(&self, group: GroupId) -> bool {
+    pub fn leads(&self, group: GroupId) -> bool {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
@@ -141,7 +142,8 @@ impl Storage {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
-    pub(crate) fn memory_bytes(&self) -> u64 {
+    /// Returns the memory used by this node's maps and log, in bytes, as last measured.
+    pub fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
@@ -160,7 +162,8 @@ impl Storage {
         used
     }
 
-    pub(crate) fn memory_usage(&self) -> MemoryUsage {
+    /// Returns a breakdown of this node's memory.
+    pub fn memory_usage(&self) -> MemoryUsage {
         // A concurrent measurement may have stored only some of its values.
         let used_bytes = self.memory_bytes();
         MemoryUsage {
@@ -170,6 +173,67 @@ impl Storage {
             resident_bytes: quorate_alloc::resident_bytes(),
             system_bytes: system_memory_bytes(),
         }
+    }
+
+    /// Returns the number of operations that the log has written since it was opened.
+    pub(crate) fn entries_written(&self) -> u64 {
+        self.replicas.deps().log.stats().operations
+    }
+
+    /// Waits for a fatal failure, such as a disk error or rejection by the cluster, and returns the reason.
+    pub async fn failed(&self) -> String {
+        let mut failure = self.failure.subscribe();
+        let failed = failure.wait_for(Option::is_some).await;
+        failed.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+
+    /// Returns the reason for the node's fatal failure, if there was one.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
+    }
+
+    /// Returns the group time now, in ms, as this node estimates it, or 0 if it has no replica of the group.
+    pub fn time_of(&self, group: GroupId) -> u64 {
+        self.replicas.get(group).map_or(0, |replica| replica.now_ms())
+    }
+
+    /// Returns whether this node has a replica of a group.
+    pub fn has_replica(&self, group: GroupId) -> bool {
+        self.replicas.get(group).is_some()
+    }
+
+    /// Returns whether this node's disk is too full for client writes.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk.state().full.is_some()
+    }
+
+    /// Returns the number of data groups that have a replica on this node, and how many of them it leads.
+    pub fn replicas_and_leaderships(&self) -> [usize; 2] {
+        [self.data_groups().count(), self.data_groups().filter(|group| group.leads()).count()]
+    }
+
+    /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
+    pub fn is_out_of_memory(&self) -> bool {
+        if self.memory_bytes() < self.config.memory_max {
+            return false;
+        }
+        let mut led = self.data_groups().filter(|group| group.leads()).peekable();
+        led.peek().is_some() && led.all(|group| group.quotas().are_known() && !group.quotas().can_evict())
+    }
+
+    /// Returns the total number of keys that have expired in this node's groups since they were created.
+    pub fn expired_keys(&self) -> u64 {
+        self.data_groups().map(|group| group.map().read().stats().expired_total).sum()
+    }
+
+    /// Returns the total number of keys evicted from this node's groups.
+    pub fn evicted_keys(&self) -> u64 {
+        self.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
+    }
+
+    /// Returns the smallest voter count among this node's data groups, or 1 if it has none.
+    pub fn voters_min(&self) -> usize {
+        self.data_groups().map(|group| group.status().view(false).summary.voters.len()).min().unwrap_or(1)
     }
 
     /// Measures and limits the memory of frozen views in the background.
@@ -218,11 +282,12 @@ impl Storage {
     }
 
     /// Makes readiness checks fail from now on, so that load balancers stop routing to this node.
-    pub(crate) fn drain(&self) {
+    pub fn drain(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
-    pub(crate) fn is_draining(&self) -> bool {
+    /// Returns whether the node is preparing to shut down.
+    pub fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 

@@ -29,14 +29,14 @@ async fn assert_all_know_all(cluster: &TestCluster) {
         cluster.ready(node).await;
     }
     let knows = |node: NodeId, other: NodeId| {
-        let (parts, other) = (&cluster.at(node).inner, &cluster.at(other).inner);
+        let (parts, other) = (&cluster.at(node).control, &cluster.at(other).control);
         let written = parts.requests.metadata().and_then(|metadata| {
             metadata.nodes.get(&other.storage.id).map(|record| record.spec(other.storage.id))
         });
         let kept = parts.storage.identity.lock().identity.cluster.clone().unwrap().peers;
-        written.as_ref() == Some(&other.cluster.bootstrap.applicant().spec)
+        written.as_ref() == Some(&other.bootstrap.applicant().spec)
             && (node == other.storage.id
-                || kept.get(&other.storage.id) == Some(&other.cluster.bootstrap.applicant().spec.peer))
+                || kept.get(&other.storage.id) == Some(&other.bootstrap.applicant().spec.peer))
     };
     until("all know all", || ALL.iter().all(|&node| ALL.iter().all(|&other| knows(node, other)))).await;
 }
@@ -48,12 +48,12 @@ async fn all_nodes_move_and_reconnect_through_one_seed() {
     // This seed responds too, but belongs to another cluster.
     let other = SingleNode::start().await;
     let elsewhere = new_addresses().await;
-    let seeds = [other.inner().cluster.bootstrap.applicant().spec.peer.clone(), elsewhere[1].clone()];
+    let seeds = [other.control().bootstrap.applicant().spec.peer.clone(), elsewhere[1].clone()];
     restart_at(&mut cluster, &ALL, &elsewhere, &seeds).await;
     assert_all_know_all(&cluster).await;
     let found = read(cluster.at(3), "key", Consistency::Linearizable).await.unwrap();
     assert_eq!(found.as_deref(), Some(&b"value"[..]));
-    assert_eq!(other.inner().requests.metadata().unwrap().nodes.len(), 1);
+    assert_eq!(other.control().requests.metadata().unwrap().nodes.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -68,8 +68,7 @@ async fn a_node_that_moved_alone_is_found_without_seeds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_that_swap_addresses_are_not_confused() {
     let mut cluster = TestCluster::start().await;
-    let mut addresses =
-        ALL.map(|node| cluster.at(node).inner.cluster.bootstrap.applicant().spec.peer.clone());
+    let mut addresses = ALL.map(|node| cluster.at(node).control.bootstrap.applicant().spec.peer.clone());
     addresses.rotate_left(1);
     restart_at(&mut cluster, &ALL, &addresses, &[]).await;
     assert_all_know_all(&cluster).await;

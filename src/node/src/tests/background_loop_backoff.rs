@@ -77,7 +77,7 @@ fn failing_to_add_a_node_retries_once_per_round() {
     let mut cluster = Cluster::start(7);
     let leads = |node: &Simulated| node.node.probe(0, false).is_some_and(|probe| probe.role == Role::Leader);
     let leader = cluster.nodes.iter().position(leads).expect("the cluster is ready");
-    cluster.at(leader, |node| async move { node.inner.cluster.metadata.update(admit_all).await }).unwrap();
+    cluster.at(leader, |node| async move { node.control.metadata.update(admit_all).await }).unwrap();
     let leader = cluster.nodes.remove(leader);
     cluster.nodes.drain(..).for_each(|node| drop(node.crash(&mut TestRng(7))));
     cluster.nodes.push(leader);

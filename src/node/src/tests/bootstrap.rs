@@ -11,7 +11,7 @@ use super::fakes::{DEAD_ADDR, SingleNode, any_local_addr};
 use super::harness::until;
 use crate::admin_requests::JsonResponse;
 use crate::membership::bootstrap::ProbeResponse;
-use crate::{Node, rpc};
+use crate::{ClusterNode, rpc};
 
 /// A node that was removed without knowing it: it claims membership but cannot admit other nodes.
 struct Left;
@@ -37,7 +37,7 @@ async fn join_falls_back_to_another_seed() {
     left.serve(Arc::new(Left));
     let single = SingleNode::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let in_cluster = single.inner().storage.transport.local_addr();
+    let in_cluster = single.control().storage.transport.local_addr();
     let config = Config {
         id: 2,
         data_dir: dir.path().to_owned(),
@@ -46,9 +46,9 @@ async fn join_falls_back_to_another_seed() {
         log_segment: 1 << 20,
         ..Config::default()
     };
-    let node = Node::start(config, any_local_addr()).await.unwrap();
-    until("the other seed lets it in", || node.inner.storage.cluster_id().is_some()).await;
-    assert_eq!(node.inner.storage.cluster_id(), single.inner().storage.cluster_id());
+    let node = ClusterNode::start(config, any_local_addr()).await.unwrap();
+    until("the other seed lets it in", || node.control.storage.cluster_id().is_some()).await;
+    assert_eq!(node.control.storage.cluster_id(), single.control().storage.cluster_id());
     node.shutdown().await;
 }
 
@@ -64,7 +64,7 @@ async fn waiting_node_names_the_missing_seeds() {
         log_segment: 1 << 20,
         ..Config::default()
     };
-    let node = Node::start(config, any_local_addr()).await.unwrap();
+    let node = ClusterNode::start(config, any_local_addr()).await.unwrap();
     until("the node has probed its seeds", || node.status().waiting_for_peers().is_some()).await;
     let expected = format!("found 1 of 2 nodes; missing: {DEAD_ADDR} (");
     assert!(node.status().waiting_for_peers().unwrap().contains(&expected));

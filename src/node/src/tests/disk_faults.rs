@@ -13,7 +13,7 @@ use quorate_util::outcome::Outcome;
 
 use super::fakes::SingleNode;
 use super::harness::*;
-use crate::Node;
+use crate::ClusterNode;
 
 /// A fake free-space probe.
 type FakeProbe = fn(&Path) -> io::Result<u64>;
@@ -22,23 +22,23 @@ const NOTHING_FREE: FakeProbe = |_| Ok(0);
 const PLENTY_FREE: FakeProbe = |_| Ok(1 << 40);
 const ALL: [Consistency; 3] = [Consistency::Linearizable, Consistency::Lease, Consistency::Local];
 
-async fn fill(node: &Node) {
-    node.inner.storage.disk.set_probe(NOTHING_FREE);
-    until("the node sees that its disk is full", || node.inner.storage.disk.state().full.is_some()).await;
+async fn fill(node: &ClusterNode) {
+    node.control.storage.disk.set_probe(NOTHING_FREE);
+    until("the node sees that its disk is full", || node.control.storage.disk.state().full.is_some()).await;
 }
 
-async fn empty(node: &Node) {
-    node.inner.storage.disk.set_probe(PLENTY_FREE);
-    until("the node sees that it has space", || node.inner.storage.disk.state().full.is_none()).await;
+async fn empty(node: &ClusterNode) {
+    node.control.storage.disk.set_probe(PLENTY_FREE);
+    until("the node sees that it has space", || node.control.storage.disk.state().full.is_none()).await;
 }
 
-fn disk_check(node: &Node) -> (bool, String) {
+fn disk_check(node: &ClusterNode) -> (bool, String) {
     let ready = node.status().ready();
     let check = ready.checks.iter().find(|check| check.name == "disk").unwrap();
     (check.ok && ready.ready, check.detail.clone())
 }
 
-async fn assert_refused(node: &Node, command: quorate_state::command::Command) {
+async fn assert_refused(node: &ClusterNode, command: quorate_state::command::Command) {
     let refused = write(node, command).await.unwrap_err();
     assert_eq!(
         (refused.kind, refused.outcome),
@@ -88,15 +88,15 @@ async fn full_disk_rejects_writes_and_serves_reads() {
 async fn nearly_full_disk_does_not_flap() {
     let single = SingleNode::start().await;
     let brink: FakeProbe = |_| Ok((1 << 20) * 5 / 2);
-    single.inner().storage.disk.set_probe(brink);
+    single.control().storage.disk.set_probe(brink);
     let is_full = || {
-        let deps = single.inner().storage.replicas.deps();
-        single.inner().storage.disk.poll(&deps.log, &deps.snapshots);
-        single.inner().storage.disk.state().full.is_some()
+        let deps = single.control().storage.replicas.deps();
+        single.control().storage.disk.poll(&deps.log, &deps.snapshots);
+        single.control().storage.disk.state().full.is_some()
     };
     assert!(!is_full(), "two segments are the reserve, and more is free");
     fill(&single.node).await;
-    single.inner().storage.disk.set_probe(brink);
+    single.control().storage.disk.set_probe(brink);
     assert!(is_full(), "writes resume only at three free segments");
 }
 
@@ -106,7 +106,7 @@ async fn full_disk_transfers_leaderships_and_writes_continue() {
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let full = cluster.leader(group).await;
     fill(cluster.at(full)).await;
-    let leads = || cluster.at(full).inner.storage.replicas.all().iter().any(|replica| replica.leads());
+    let leads = || cluster.at(full).control.storage.replicas.all().iter().any(|replica| replica.leads());
     until("it leads nothing any more", || !leads()).await;
     cluster.leader(group).await;
     write(cluster.at(full), set("key", "new")).await.unwrap();
@@ -128,17 +128,17 @@ async fn full_former_leader_redirects_requests() {
     fill(cluster.at(former)).await;
     until("another leads", || {
         let leads =
-            |node| cluster.at(node).inner.storage.replicas.get(group).is_some_and(|group| group.leads());
+            |node| cluster.at(node).control.storage.replicas.get(group).is_some_and(|group| group.leads());
         (1..=3).any(|node| node != former && leads(node)) && !leads(former)
     })
     .await;
     let leader = cluster.leader(group).await;
     let client = (1..=3).find(|&node| node != former && node != leader).unwrap();
-    cluster.at(client).inner.requests.cache_leader(group, Some(former));
+    cluster.at(client).control.requests.cache_leader(group, Some(former));
     write(cluster.at(client), set("key", "new")).await.unwrap();
-    cluster.at(former).inner.storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
+    cluster.at(former).control.storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
     for consistency in ALL {
-        cluster.at(client).inner.requests.cache_leader(group, Some(former));
+        cluster.at(client).control.requests.cache_leader(group, Some(former));
         assert_eq!(read(cluster.at(client), "key", consistency).await.unwrap(), Some("new".into()));
     }
 }
@@ -147,8 +147,8 @@ async fn full_former_leader_redirects_requests() {
 async fn snapshot_disk_usage_reports_the_last_measurement() {
     let single = SingleNode::start().await;
     let reported = || {
-        single.inner().storage.snapshots.measured(1 << 40);
-        single.inner().cluster.status.own_view().disk_bytes > Some(1 << 40)
+        single.control().storage.snapshots.measured(1 << 40);
+        single.control().status.own_view().disk_bytes > Some(1 << 40)
     };
     // A real measurement may overwrite it.
     until("the measured size is reported", reported).await;
@@ -178,7 +178,7 @@ async fn all_disks_full_rejects_writes_without_transfers() {
 }
 
 /// Retries a write until the leader learns that the voters have space again.
-async fn write_eventually(node: &Node) {
+async fn write_eventually(node: &ClusterNode) {
     let deadline = tokio::time::Instant::now() + LONG;
     while let Err(error) = write(node, set("key", "new")).await {
         assert_eq!((error.kind, error.outcome), (ErrorKind::DiskFull, Some(Outcome::NotApplied)), "{error}");
@@ -195,12 +195,12 @@ async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
     write(cluster.at(1), set("key", "old")).await.unwrap();
     let leader = cluster.leader(group).await;
     let [one, other] = [1, 2].map(|step| (leader - 1 + step) % 3 + 1);
-    let parts = &cluster.at(leader).inner;
+    let parts = &cluster.at(leader).control;
     let replica = parts.storage.replicas.get(group).unwrap();
     fill(cluster.at(one)).await;
     until("its leader knows", || !parts.requests.others_have_free_space(&replica)).await;
     fill(cluster.at(leader)).await;
-    parts.cluster.monitor.transfer_leaders_if_disk_full().await;
+    parts.monitor.transfer_leaders_if_disk_full().await;
     assert!(replica.leads(), "the voter with free space could not write either");
     assert_read_only(&cluster).await;
     fill(cluster.at(other)).await;
@@ -237,14 +237,15 @@ async fn failed_log_stops_the_node_without_data_loss() {
             Ok(_) => acknowledged = Some(value),
             Err(error) => assert!(error.kind != ErrorKind::DiskFull, "{error}"),
         }
-        if cluster.at(failing).failure().is_some() {
+        if cluster.at(failing).storage().failure().is_some() {
             break;
         }
         assert!(tokio::time::Instant::now() < deadline, "the log never fails");
     }
-    let why = cluster.at(failing).failed().await;
+    let why = cluster.at(failing).storage().failed().await;
     assert!(why.contains("log cannot be written"), "{why}");
-    until("it leads nothing any more", || cluster.at(failing).inner.storage.replicas.all().is_empty()).await;
+    until("it leads nothing any more", || cluster.at(failing).control.storage.replicas.all().is_empty())
+        .await;
     let successor = cluster.leader(group).await;
     assert_ne!(successor, failing);
     let found = read(cluster.at(successor), "key", Consistency::Linearizable).await.unwrap().unwrap();
@@ -263,11 +264,11 @@ async fn removed_data_directory_stops_acknowledgements() {
     let victim = cluster.leader(group).await;
     write(cluster.at(victim), set("key", "old")).await.unwrap();
     std::fs::rename(cluster.dir(victim), cluster.dir(victim).with_extension("gone")).unwrap();
-    let why = cluster.at(victim).failed().await;
+    let why = cluster.at(victim).storage().failed().await;
     assert!(why.contains("was removed or unmounted"), "{why}");
     let refused = write(cluster.at(victim), set("key", "new")).await.unwrap_err();
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotReady, Some(Outcome::NotApplied)));
-    until("it leads nothing any more", || cluster.at(victim).inner.storage.replicas.all().is_empty()).await;
+    until("it leads nothing any more", || cluster.at(victim).control.storage.replicas.all().is_empty()).await;
     let successor = cluster.leader(group).await;
     assert_eq!(
         read(cluster.at(successor), "key", Consistency::Linearizable).await.unwrap(),
@@ -279,7 +280,7 @@ async fn removed_data_directory_stops_acknowledgements() {
 async fn node_with_failed_log_serves_nothing() {
     let single = SingleNode::start().await;
     write(&single.node, set("key", "old")).await.unwrap();
-    single.inner().storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
+    single.control().storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
     let refused = write(&single.node, set("key", "new")).await.unwrap_err();
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotReady, Some(Outcome::NotApplied)));
     for consistency in ALL {

@@ -66,7 +66,7 @@ impl Soak {
 
     /// Returns each group's id, log size and snapshot size.
     fn groups(&self) -> Vec<(GroupId, u64, u64)> {
-        let parts = self.single.inner();
+        let parts = self.single.control();
         let snapshot = |id| parts.storage.replicas.deps().snapshots.current(id).map_or(0, |s| s.bytes());
         let group = |group: std::sync::Arc<quorate_group::Group>| {
             (group.id(), group.snapshots().log_bytes_and_new()[0], snapshot(group.id()))
@@ -92,13 +92,13 @@ impl Soak {
         let live: u64 =
             groups.iter().map(|&(_, _, snapshot)| self.log_limit(snapshot)).sum::<u64>() + waiting;
         let [kept, more] = SEGMENTS.map(|segments| segments * self.segment);
-        let log = self.single.inner().storage.replicas.deps().log.stats().disk_bytes;
+        let log = self.single.control().storage.replicas.deps().log.stats().disk_bytes;
         assert!(log <= kept.max(2 * live) + more, "the log takes {log} bytes, {live} live at most");
         let snapshots: u64 = groups.iter().map(|&(_, _, snapshot)| snapshot).sum();
         // The snapshot being written may be its group's first, so use the map size as its upper limit.
-        let maps = self.single.inner().storage.replicas.all();
+        let maps = self.single.control().storage.replicas.all();
         let largest = maps.iter().map(|group| group.map().read().stats().bytes).max().unwrap_or(0);
-        let database = self.single.inner().storage.replicas.deps().snapshots.disk_bytes().unwrap();
+        let database = self.single.control().storage.replicas.deps().snapshots.disk_bytes().unwrap();
         let most = 3 * (snapshots + largest) + SNAPSHOT_FILES_BYTES;
         assert!(
             database <= most,

@@ -14,7 +14,8 @@ use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::{Node, NodeInner};
+use crate::ClusterNode;
+use crate::control_plane::ControlPlane;
 
 /// A group without a local replica.
 pub(super) const REMOTE_GROUP: GroupId = 77;
@@ -25,7 +26,7 @@ const LONG: Duration = Duration::from_secs(15);
 
 /// A single-node cluster.
 pub(super) struct SingleNode {
-    pub(super) node: Node,
+    pub(super) node: ClusterNode,
     _dir: TempDir,
 }
 
@@ -48,7 +49,7 @@ impl SingleNode {
             ..Config::default()
         };
         settings(&mut config);
-        let node = Node::start(config, any_local_addr()).await.unwrap();
+        let node = ClusterNode::start(config, any_local_addr()).await.unwrap();
         let single = Self { node, _dir: dir };
         let deadline = Instant::now() + LONG;
         while !single.node.status().ready().ready {
@@ -58,15 +59,15 @@ impl SingleNode {
         single
     }
 
-    pub(super) fn inner(&self) -> &Arc<NodeInner> {
-        &self.node.inner
+    pub(super) fn control(&self) -> &Arc<ControlPlane> {
+        &self.node.control
     }
 
     /// Registers a peer. The first one becomes the cached leader of [`REMOTE_GROUP`].
     pub(super) fn introduce(&self, node: NodeId, addr: &str) {
-        self.inner().storage.transport.set_peer(node, addr);
-        if self.inner().requests.known_leader(REMOTE_GROUP).is_none() {
-            self.inner().requests.cache_leader(REMOTE_GROUP, Some(node));
+        self.control().storage.transport.set_peer(node, addr);
+        if self.control().requests.known_leader(REMOTE_GROUP).is_none() {
+            self.control().requests.cache_leader(REMOTE_GROUP, Some(node));
         }
     }
 }

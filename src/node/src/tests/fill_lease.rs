@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
-use crate::{FillLease, FillOptions, Node, Read};
+use crate::{ClusterNode, FillLease, FillOptions, Read};
 
 /// A slow origin.
 #[derive(Default)]
@@ -44,17 +44,17 @@ fn value(name: &str, value: u64, tags: &[&str]) -> Set {
 }
 
 /// Reads a key through the cache. Returns `None` if the read fails.
-async fn get(node: &Node, name: &str, origin: &Origin, takes_ms: u64) -> Option<u64> {
+async fn get(node: &ClusterNode, name: &str, origin: &Origin, takes_ms: u64) -> Option<u64> {
     // A reader whose fill fails keeps the lease until it expires, so the others must wait longer than that.
     let options =
         FillOptions { lease_ttl: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
-    let (found, lease) = node.read_or_fill(read(name), options, within(LONG)).await.ok()?;
+    let (found, lease) = node.fill_leases().read_or_fill(read(name), options, within(LONG)).await.ok()?;
     if let Some(entry) = found.entry {
         return std::str::from_utf8(&entry.value).unwrap().parse().ok();
     }
     let fetched = origin.fetch(takes_ms).await;
     let FillLease::Granted(token) = lease else { panic!("timed out waiting for the fill lease: {lease:?}") };
-    let _ = node.write_filled(value(name, fetched, &["red"]), token, within(LONG)).await;
+    let _ = node.fill_leases().write_filled(value(name, fetched, &["red"]), token, within(LONG)).await;
     Some(fetched)
 }
 
@@ -79,12 +79,14 @@ async fn abandoned_fill_lease_expires() {
     let started = Instant::now();
     let (took, refresh) = (Duration::from_millis(300), Duration::ZERO);
     let options = FillOptions { lease_ttl: took, wait_until: started, refresh };
-    let (_, lease) = cluster.at(1).read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    let (_, lease) =
+        cluster.at(1).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap();
     let FillLease::Granted(token) = lease else { panic!("{lease:?}") };
-    let (_, other) = cluster.at(2).read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    let (_, other) =
+        cluster.at(2).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap();
     assert!(other == FillLease::Busy || started.elapsed() > took);
     assert_eq!(get(cluster.at(2), "k", &origin, 0).await, Some(0));
-    let late = cluster.at(1).write_filled(value("k", 9, &[]), token, within(LONG)).await;
+    let late = cluster.at(1).fill_leases().write_filled(value("k", 9, &[]), token, within(LONG)).await;
     assert!(late.is_err(), "{late:?}");
     assert_eq!(get(cluster.at(1), "k", &origin, 0).await, Some(0));
 }
@@ -95,7 +97,7 @@ async fn refresh_ahead_and_negative_caching() {
     let cluster = TestCluster::start().await;
     let read_or_fill = async |node, refresh| {
         let options = FillOptions { lease_ttl: LONG, wait_until: Instant::now(), refresh };
-        cluster.at(node).read_or_fill(read("k"), options, within(LONG)).await.unwrap()
+        cluster.at(node).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap()
     };
     let Set { key, content, .. } = value("k", 1, &[]);
     let expiry = Expiry::AfterMs(LONG.as_millis() as u64);
@@ -109,10 +111,10 @@ async fn refresh_ahead_and_negative_caching() {
     assert!(found.entry.is_some() && still.entry.is_some() && other == FillLease::Busy);
     // Its origin has nothing any more.
     let ttl_ms = LONG.as_millis() as u64;
-    cluster.at(2).write_absent(&key, ttl_ms, Some(token), within(LONG)).await.unwrap();
+    cluster.at(2).fill_leases().write_absent(&key, ttl_ms, Some(token), within(LONG)).await.unwrap();
     let (found, lease) = read_or_fill(1, LONG).await;
     assert!(found.entry.is_none() && lease == FillLease::NotNeeded, "{lease:?}");
-    assert!(cluster.at(1).write_absent(&key, ttl_ms, Some(token), within(LONG)).await.is_err());
+    assert!(cluster.at(1).fill_leases().write_absent(&key, ttl_ms, Some(token), within(LONG)).await.is_err());
     cluster
         .at(1)
         .write(Command::Delete(Delete { key, condition: Condition::None }), within(LONG))
@@ -132,7 +134,7 @@ enum Removal {
 }
 
 impl Removal {
-    async fn apply(self, node: &Node) -> bool {
+    async fn apply(self, node: &ClusterNode) -> bool {
         let invalidation = match self {
             Self::Deleted => {
                 let delete = Command::Delete(Delete { key: key("k"), condition: Condition::None });

@@ -12,18 +12,18 @@ use quorate_state::map::{KeyRef, ValuePart};
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster, read, set, until, write};
-use crate::{Node, Read, ReadOk};
+use crate::{ClusterNode, Read, ReadOk};
 
-fn name_in(node: &Node, group: GroupId) -> String {
+fn name_in(node: &ClusterNode, group: GroupId) -> String {
     (0..).map(|n| format!("key:{n}")).find(|name| node.group_of(&key(name)).unwrap() == group).unwrap()
 }
 
-async fn follower_of(cluster: &TestCluster, group: GroupId) -> &Node {
+async fn follower_of(cluster: &TestCluster, group: GroupId) -> &ClusterNode {
     cluster.at(cluster.leader(group).await % 3 + 1)
 }
 
 /// Returns the values of the leading keys that the fast path reads.
-async fn read_in_place(node: &Node, names: &[&str]) -> Vec<Option<Bytes>> {
+async fn read_in_place(node: &ClusterNode, names: &[&str]) -> Vec<Option<Bytes>> {
     let keys: Vec<_> = names.iter().copied().map(key).collect();
     let mut values = Vec::new();
     if let Some(reads) = node.confirm_reads(keys.iter().map(KeyRef::from), Consistency::Linearizable).await {
@@ -36,7 +36,7 @@ async fn read_in_place(node: &Node, names: &[&str]) -> Vec<Option<Bytes>> {
 }
 
 /// Checks a key through the fast path, which may decline it, and through the general path.
-async fn assert_value(node: &Node, name: &str, expected: Option<&'static str>) {
+async fn assert_value(node: &ClusterNode, name: &str, expected: Option<&'static str>) {
     let expected = expected.map(Bytes::from);
     for found in read_in_place(node, &[name]).await {
         assert_eq!(found, expected);
@@ -54,7 +54,7 @@ async fn follower_never_returns_a_key_after_its_deadline() {
         expiring.expiry = Expiry::AfterMs(20);
         let written = write(follower, Command::Set(expiring)).await.unwrap();
         let leader = cluster.at(cluster.leader(1).await);
-        until("the deadline has passed", || leader.time_of(1) > written.time_ms + 20).await;
+        until("the deadline has passed", || leader.storage().time_of(1) > written.time_ms + 20).await;
         assert_value(follower, &name, None).await;
     }
 }
@@ -78,7 +78,7 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     let decide =
         Command::Decide(Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) });
     for (group, step) in [(1, prepare), (3, decide)] {
-        follower.inner.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+        follower.control.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
     }
     // On a loaded machine, the transaction may have been aborted as overdue.
     let decided = read(follower, &other, Consistency::Linearizable).await.unwrap().unwrap();

@@ -15,9 +15,9 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         let cluster =
             TestCluster::of(2, |config| (config.groups, config.replication_factor) = (groups, 1)).await;
         let group = cluster.at(1).group_of(&key("large")).unwrap();
-        let (owner, other) = if cluster.at(1).has_replica(group) { (1, 2) } else { (2, 1) };
+        let (owner, other) = if cluster.at(1).storage().has_replica(group) { (1, 2) } else { (2, 1) };
         let (owner, other) = (cluster.at(owner), cluster.at(other));
-        let retained = || owner.inner.storage.views.retained_bytes() as usize;
+        let retained = || owner.control.storage.views.retained_bytes() as usize;
         let set = |value, content| {
             Command::Set(Set {
                 key: key("large"),
@@ -33,7 +33,7 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         harness::write(owner, set(Bytes::new(), Content::Collection(list))).await.unwrap();
         let mut fetched = None;
         other
-            .inner
+            .control
             .requests
             .fetch_collection(&key("large"), 0, &mut fetched, &mut within(LONG))
             .await
@@ -41,10 +41,10 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         harness::write(owner, set(vec![1; VALUE_BYTES].into(), Content::Octets)).await.unwrap();
         until("the fetch is charged", || retained() >= VALUE_BYTES).await;
 
-        let parts = other.mirrored_parts("default", &Bytes::from("large"), None, within(LONG)).await.unwrap();
+        let parts = other.mirror().parts("default", &Bytes::from("large"), None, within(LONG)).await.unwrap();
         harness::write(owner, delete).await.unwrap();
         until("the transfer is charged", || retained() >= 2 * VALUE_BYTES).await;
         drop((fetched, parts));
-        until("both views are released", || !owner.inner.storage.views.is_in_use()).await;
+        until("both views are released", || !owner.control.storage.views.is_in_use()).await;
     }
 }

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::fakes::{any_local_addr, key, within};
-use crate::{Node, Read, WriteOk};
+use crate::{ClusterNode, Read, WriteOk};
 
 /// A timeout that only a failing test reaches.
 pub(super) const LONG: Duration = Duration::from_secs(30);
@@ -26,8 +26,8 @@ const POLL: Duration = Duration::from_millis(5);
 const ATTEMPTS: usize = 5;
 
 pub(super) struct TestCluster {
-    /// Node `i` has id `i + 1`; `None` while it is stopped.
-    nodes: Vec<Option<Node>>,
+    /// ClusterNode `i` has id `i + 1`; `None` while it is stopped.
+    nodes: Vec<Option<ClusterNode>>,
     configs: Vec<Config>,
     _dir: TempDir,
 }
@@ -74,7 +74,7 @@ impl TestCluster {
         });
         let mut cluster = Self { nodes: Vec::new(), configs: configs.collect(), _dir: dir };
         for config in &cluster.configs {
-            cluster.nodes.push(Some(Node::start(config.clone(), any_local_addr()).await?));
+            cluster.nodes.push(Some(ClusterNode::start(config.clone(), any_local_addr()).await?));
         }
         for node in 1..=count {
             cluster.ready(node as NodeId).await;
@@ -82,7 +82,7 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    pub(super) fn at(&self, node: NodeId) -> &Node {
+    pub(super) fn at(&self, node: NodeId) -> &ClusterNode {
         self.nodes[node as usize - 1].as_ref().expect("the node runs")
     }
 
@@ -111,7 +111,7 @@ impl TestCluster {
         let deadline = Instant::now() + LONG;
         // The stopped node's file locks are released only when its last task ends.
         let started = loop {
-            match Node::start(config.clone(), any_local_addr()).await {
+            match ClusterNode::start(config.clone(), any_local_addr()).await {
                 Ok(node) => break node,
                 Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
             }
@@ -127,7 +127,7 @@ impl TestCluster {
             Config { id, peer: any_local_addr(), bootstrap_expect: 0, ..self.configs[0].clone() };
         config.data_dir.set_file_name(id.to_string());
         zone.clone_into(&mut config.zone);
-        self.nodes.push(Some(Node::start(config.clone(), any_local_addr()).await.unwrap()));
+        self.nodes.push(Some(ClusterNode::start(config.clone(), any_local_addr()).await.unwrap()));
         self.configs.push(config);
         self.ready(id).await;
         id
@@ -138,8 +138,8 @@ impl TestCluster {
         let leading = || {
             let running = self.nodes.iter().flatten();
             running
-                .filter(|node| node.inner.storage.replicas.get(group).is_some_and(|g| g.leads()))
-                .map(Node::id)
+                .filter(|node| node.control.storage.replicas.get(group).is_some_and(|g| g.leads()))
+                .map(|node| node.id())
                 .next()
         };
         until("the group has a leader", || leading().is_some()).await;
@@ -184,12 +184,16 @@ pub(super) fn delete(name: &str) -> Command {
     Command::Delete(Delete { key: key(name), condition: Condition::None })
 }
 
-pub(super) async fn write(node: &Node, command: Command) -> Result<WriteOk> {
+pub(super) async fn write(node: &ClusterNode, command: Command) -> Result<WriteOk> {
     node.write(command, within(Duration::from_secs(5))).await
 }
 
 /// Reads a key's value through a node.
-pub(super) async fn read(node: &Node, name: &str, consistency: Consistency) -> Result<Option<bytes::Bytes>> {
+pub(super) async fn read(
+    node: &ClusterNode,
+    name: &str,
+    consistency: Consistency,
+) -> Result<Option<bytes::Bytes>> {
     let read = Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Full };
     let found = node.read(read, within(Duration::from_secs(5))).await?;
     Ok(found.entry.map(|entry| entry.value))

@@ -13,7 +13,7 @@ use quorate_state::map::Position;
 use super::fakes::{SingleNode, key, within};
 use super::harness;
 use super::harness::{TestCluster, delete, until};
-use crate::{KeyCount, Node, Scan, ScanPage, Scope};
+use crate::{ClusterNode, KeyCount, Scan, ScanPage, Scope};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -23,7 +23,7 @@ fn scan(scope: Scope, cursor: u64, limit: usize) -> Scan {
 }
 
 /// Returns every page of a scan.
-async fn pages(node: &Node, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<ScanPage> {
+async fn pages(node: &ClusterNode, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<ScanPage> {
     let (mut pages, mut cursor) = (Vec::new(), 0);
     loop {
         let page = node.scan_prefix(scan(scope, cursor, limit), prefix, within(PATIENCE)).await.unwrap();
@@ -36,17 +36,17 @@ async fn pages(node: &Node, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<Sc
 }
 
 /// How many keys there are.
-async fn counted(node: &Node, scope: Scope) -> Result<u64> {
+async fn counted(node: &ClusterNode, scope: Scope) -> Result<u64> {
     let counts = node.count(scope, within(PATIENCE)).await?;
     Ok(counts.get(&DEFAULT_NAMESPACE).map_or(0, |counts| counts.keys))
 }
 
-async fn names(node: &Node, scope: Scope, prefix: &[u8]) -> Vec<Key> {
+async fn names(node: &ClusterNode, scope: Scope, prefix: &[u8]) -> Vec<Key> {
     pages(node, scope, 7, prefix).await.into_iter().flat_map(|page| page.found).map(|(key, _)| key).collect()
 }
 
 /// Writes keys and returns them in order of position.
-async fn fill(node: &Node, count: usize) -> Vec<Key> {
+async fn fill(node: &ClusterNode, count: usize) -> Vec<Key> {
     let names: Vec<String> = (0..count).map(|n| format!("key:{n}")).collect();
     for name in &names {
         harness::write(node, harness::set(name, "v")).await.unwrap();
@@ -139,7 +139,10 @@ async fn count_reports_expiring_keys_and_average_ttl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn led_here_scope_partitions_keys_by_leader() {
     let cluster = TestCluster::start().await;
-    until("each node leads a group", || (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).leads(g)))).await;
+    until("each node leads a group", || {
+        (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).storage().leads(g)))
+    })
+    .await;
     let keys = fill(cluster.at(1), 60).await;
     let mut seen = Vec::new();
     for node in 1..=3 {
@@ -147,7 +150,7 @@ async fn led_here_scope_partitions_keys_by_leader() {
         assert_eq!(names(node, Scope::All, b"").await, keys);
         let own = names(node, Scope::LedHere, b"").await;
         assert!(
-            own.iter().all(|key| node.leads(node.group_of(key).unwrap())),
+            own.iter().all(|key| node.storage().leads(node.group_of(key).unwrap())),
             "a key led elsewhere: {own:?}"
         );
         assert_eq!(counted(node, Scope::LedHere).await, Ok(own.len() as u64));
@@ -175,11 +178,15 @@ async fn scan_on_any_node_sees_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_flush_drops_the_keys_of_its_scope() {
     let cluster = TestCluster::start().await;
-    until("each node leads a group", || (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).leads(g)))).await;
+    until("each node leads a group", || {
+        (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).storage().leads(g)))
+    })
+    .await;
     let keys = fill(cluster.at(1), 40).await;
     let node = cluster.at(2);
     node.flush(Some(DEFAULT_NAMESPACE), Scope::LedHere, within(PATIENCE)).await.unwrap();
-    let left: Vec<Key> = keys.into_iter().filter(|key| !node.leads(node.group_of(key).unwrap())).collect();
+    let left: Vec<Key> =
+        keys.into_iter().filter(|key| !node.storage().leads(node.group_of(key).unwrap())).collect();
     assert_eq!(names(cluster.at(3), Scope::All, b"").await, left);
     let slot = left[0].slot();
     node.flush(Some(DEFAULT_NAMESPACE), Scope::Slot(slot), within(PATIENCE)).await.unwrap();
@@ -217,14 +224,14 @@ async fn leaders_of_remote_groups_are_discovered() {
     for node in (1..=3).map(|node| cluster.at(node)) {
         let all = node.status().topology().unwrap().slots;
         assert!(
-            all.iter().any(|range| node.inner.storage.replicas.get(range.group).is_none()),
+            all.iter().any(|range| node.control.storage.replicas.get(range.group).is_none()),
             "it does not hold all"
         );
         let all_led = || node.status().topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
         for range in node.status().topology().unwrap().slots {
             assert!(
-                cluster.at(range.leader.unwrap()).leads(range.group),
+                cluster.at(range.leader.unwrap()).storage().leads(range.group),
                 "the reported leader does not lead"
             );
         }
@@ -235,10 +242,10 @@ async fn leaders_of_remote_groups_are_discovered() {
 async fn stale_cached_leader_is_corrected_without_requests() {
     let cluster = TestCluster::with(|config| config.replication_factor = 1).await;
     let node = cluster.at(1);
-    let groups = node.inner.requests.metadata().unwrap().groups.clone();
+    let groups = node.control.requests.metadata().unwrap().groups.clone();
     let (&group, voters) = groups.iter().find(|(_, voters)| !voters.contains(&1)).unwrap();
     let wrong = (2..=3).find(|node| !voters.contains(node)).unwrap();
-    node.inner.requests.cache_leader(group, Some(wrong));
+    node.control.requests.cache_leader(group, Some(wrong));
     let named =
         || node.status().topology().unwrap().slots.iter().find(|range| range.group == group).unwrap().leader;
     until("the real leader is reported", || named().is_some_and(|leader| voters.contains(&leader))).await;

@@ -13,7 +13,7 @@ async fn large_append_is_applied_once_although_its_leader_stops() {
     let mut cluster = TestCluster::with(|config| config.groups = 1).await;
     let leader = cluster.leader(1).await;
     let node = cluster.at(leader % 3 + 1).clone();
-    let replica = node.inner.storage.replicas.get(1).unwrap();
+    let replica = node.control.storage.replicas.get(1).unwrap();
     let append = Command::Append(Append {
         key: key("log"),
         suffix: vec![b'x'; CHUNKS * CHUNK_BYTES].into(),

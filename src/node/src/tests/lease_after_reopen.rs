@@ -15,7 +15,7 @@ async fn reopened_replica_waits_for_a_full_lease() {
         (config.heartbeat, config.election_min, config.election_max) = (20, shortest, lease);
     })
     .await;
-    let (host, group) = (&single.inner().storage.replicas, crate::metadata::META_GROUP);
+    let (host, group) = (&single.control().storage.replicas, crate::metadata::META_GROUP);
     let lease = Duration::from_millis(lease);
     // Let the hold-off that began at startup expire first.
     tokio::time::sleep(lease).await;

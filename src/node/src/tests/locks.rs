@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
-use crate::{Fence, LockAcquisition, LockResult, Node, Read, lock_key};
+use crate::{ClusterNode, Fence, LockAcquisition, LockResult, Read, lock_key};
 
 /// The lock's TTL.
 const TTL_MS: u64 = 20;
@@ -46,29 +46,32 @@ impl Work {
         self.made.load(Ordering::SeqCst) > 10 && self.late.load(Ordering::SeqCst) > 0
     }
 
-    async fn run(self: Arc<Self>, node: Node, owner: String) {
+    async fn run(self: Arc<Self>, node: ClusterNode, owner: String) {
         let mut round = 0;
         while !self.is_done.load(Ordering::SeqCst) || !self.has_seen_enough() {
             round += 1;
             // On a busy machine no write completes within the short TTL. These rounds release the lock themselves.
             let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
             let request = lock_request(&self.lock, &owner, ttl_ms);
-            let Ok(LockResult::Acquired(acquired)) = node.acquire_lock(&request, within(LONG)).await else {
+            let Ok(LockResult::Acquired(acquired)) = node.locks().acquire(&request, within(LONG)).await
+            else {
                 continue;
             };
             if round % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
             }
             let fence = Fence { lock: self.lock.clone(), number: acquired.fence };
-            let written =
-                node.write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG)).await;
+            let written = node
+                .locks()
+                .write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG))
+                .await;
             match written {
                 Ok(done) if matches!(done.reply, Reply::Written(_)) => &self.made,
                 _ => &self.late,
             }
             .fetch_add(1, Ordering::SeqCst);
             if round % 2 == 0 {
-                let _ = node.release_lock(&self.lock, &owner, within(LONG)).await;
+                let _ = node.locks().release(&self.lock, &owner, within(LONG)).await;
             }
         }
     }
@@ -109,13 +112,13 @@ async fn fences_only_grow(lock: &str, log: &str) {
 async fn fenced_write_is_atomic_with_the_lock_check() {
     let cluster = TestCluster::start().await;
     let (node, lock) = (cluster.at(1), lock_key(0, b"a").unwrap());
-    let taken = node.acquire_lock(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
+    let taken = node.locks().acquire(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
     let LockResult::Acquired(acquired) = taken else { panic!("{taken:?}") };
     for log in ["{lock:a}", "log"].map(key) {
-        assert!(node.release_lock(&lock, "first", within(LONG)).await.is_ok());
-        node.acquire_lock(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
+        assert!(node.locks().release(&lock, "first", within(LONG)).await.is_ok());
+        node.locks().acquire(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
         let (watched, late) = (acquired.unchanged(&lock), vec![append(&log, acquired.fence)]);
-        let late = node.write_atomically(watched, late, within(LONG)).await.unwrap_err();
+        let late = node.locks().write_atomically(watched, late, within(LONG)).await.unwrap_err();
         assert_eq!(late.kind, ErrorKind::VersionMismatch);
     }
 }

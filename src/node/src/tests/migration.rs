@@ -21,7 +21,7 @@ use super::harness::{LONG, TestCluster, until};
 use crate::admin_requests::GroupChange;
 use crate::limits::OPERATION_POLL;
 use crate::metadata::new_operation;
-use crate::{Node, Read, ReadOk, Scope};
+use crate::{ClusterNode, Read, ReadOk, Scope};
 
 const COUNTERS: usize = 40;
 /// How much earlier a migrated key may expire, in ms.
@@ -35,25 +35,25 @@ fn add(key: Key) -> Command {
     Command::Incr(Incr { key, by: 1, init: Some(0), condition: Condition::None })
 }
 
-async fn read(node: &Node, key: Key, consistency: Consistency) -> Result<ReadOk> {
+async fn read(node: &ClusterNode, key: Key, consistency: Consistency) -> Result<ReadOk> {
     let read = Read { key, consistency, max_staleness: None, part: ValuePart::Full };
     node.read(read, within(LONG)).await
 }
 
-async fn value(node: &Node, key: Key) -> u64 {
+async fn value(node: &ClusterNode, key: Key) -> u64 {
     let found = read(node, key, Consistency::Linearizable).await.unwrap().entry;
     found.map_or(0, |entry| std::str::from_utf8(&entry.value).unwrap().parse().unwrap())
 }
 
 /// Waits for a started operation to succeed.
-async fn done(node: &Node, started: Result<Operation>) -> Operation {
+async fn done(node: &ClusterNode, started: Result<Operation>) -> Operation {
     let finished = node.operations().wait(&started.unwrap().id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
     finished
 }
 
-fn slots_of(node: &Node, group: GroupId) -> usize {
-    node.inner.requests.metadata().unwrap().table().slots_of(group).len()
+fn slots_of(node: &ClusterNode, group: GroupId) -> usize {
+    node.control.requests.metadata().unwrap().table().slots_of(group).len()
 }
 
 /// Clients increment counters on all nodes while all slots migrate. No increment is lost, duplicated or
@@ -145,7 +145,7 @@ async fn migration_to_a_small_group_evicts_nothing() {
     let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
     let (from, slot) = (node.group_of(&keys[0]).unwrap(), keys[0].slot());
     let to = from % 3 + 1;
-    let (first, last) = node.inner.requests.metadata().unwrap().table().slots_of(to).spans()[0];
+    let (first, last) = node.control.requests.metadata().unwrap().table().slots_of(to).spans()[0];
     done(node, node.migration().move_slots((first + 1, last), from).await).await;
     for key in &keys {
         let (value, content) = (bytes::Bytes::from(vec![b'v'; 20_000]), Content::Octets);
@@ -219,7 +219,7 @@ async fn adding_and_removing_groups_redistributes_slots() {
     }
     for id in 1..=3 {
         let other = cluster.at(id);
-        let is_gone = |group| other.inner.storage.replicas.get(group).is_none();
+        let is_gone = |group| other.control.storage.replicas.get(group).is_none();
         until("the replicas are gone", || is_gone(1) && is_gone(4)).await;
         let keys = other
             .count(Scope::All, within(LONG))
@@ -245,7 +245,7 @@ async fn add_groups_fails_without_enough_replicas() {
     cluster.stop(3).await;
     let node = cluster.at(1);
     let is_down = || {
-        let health = node.inner.storage.transport.health(3);
+        let health = node.control.storage.transport.health(3);
         health.is_some_and(|health| health.state != PeerState::Alive)
     };
     until("the others know that node 3 is down", is_down).await;
@@ -262,7 +262,7 @@ async fn operation_fails_when_its_process_is_gone() {
     for by in 1..=3 {
         let before = new_operation(by, "move-slots", None, None);
         let node = cluster.at(by % 3 + 1);
-        node.inner.cluster.operations.record(before.clone()).await.unwrap();
+        node.control.operations.record(before.clone()).await.unwrap();
         let finished = node.operations().wait(&before.id, Instant::now() + LONG).await.unwrap();
         assert_eq!(finished.state, OperationState::Failed, "{finished:?}");
         done(node, node.migration().move_slots((0, 9), 1).await).await;

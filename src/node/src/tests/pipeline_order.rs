@@ -13,7 +13,7 @@ use super::fakes::{SingleNode, key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster};
 use super::txn::one_of_each_group;
-use crate::{Node, Read, WriteOk};
+use crate::{ClusterNode, Read, WriteOk};
 
 fn incr(key: &Key) -> Command {
     Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition: Condition::None })
@@ -36,12 +36,12 @@ fn beside(other: &Key, name: &str) -> Key {
     key(&format!("{{{}}}{name}", other.user_key().escape_ascii()))
 }
 
-async fn pipeline(node: &Node, commands: &[Command]) -> Vec<Result<WriteOk>> {
+async fn pipeline(node: &ClusterNode, commands: &[Command]) -> Vec<Result<WriteOk>> {
     node.write_pipeline(commands, ReplicationMode::SemiSync, within(LONG)).await
 }
 
 /// Executes all commands, resubmitting those that were cut off.
-async fn replies(node: &Node, commands: &[Command]) -> Vec<Reply> {
+async fn replies(node: &ClusterNode, commands: &[Command]) -> Vec<Reply> {
     let mut replies = Vec::new();
     while replies.len() < commands.len() {
         let results = pipeline(node, &commands[replies.len()..]).await;
@@ -55,7 +55,7 @@ async fn replies(node: &Node, commands: &[Command]) -> Vec<Reply> {
     replies
 }
 
-async fn counter(node: &Node, key: &Key) -> usize {
+async fn counter(node: &ClusterNode, key: &Key) -> usize {
     let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
     let found = node.read(read, within(LONG)).await.unwrap().entry;
     found.map_or(0, |entry| std::str::from_utf8(&entry.value).unwrap().parse().unwrap())
@@ -178,7 +178,7 @@ async fn concurrent_pipelines_on_a_hot_key_share_their_entries() {
     let keys = one_of_each_group(node);
     let commands: Vec<Command> = keys.iter().map(incr).collect();
     let entries = || -> u64 {
-        single.inner().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
+        single.control().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
     };
     for attempt in 1..=ATTEMPTS {
         let before = entries();
@@ -219,7 +219,7 @@ async fn many_cross_group_writes_share_their_entries_in_an_unordered_pipeline() 
     let node = &single.node;
     let keys = one_of_each_group(node);
     let entries = || -> u64 {
-        single.inner().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
+        single.control().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
     };
     let commands = vec![multi(vec![incr(&keys[0]), incr(&keys[1])]); WRITES];
     let before = entries();

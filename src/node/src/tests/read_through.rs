@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::fakes::{any_local_addr, within};
 use super::harness::{LONG, TestCluster, until};
 use crate::limits::ORIGIN_FAILURES_MAX;
-use crate::{LoadedKey, LockAcquisition, Node};
+use crate::{ClusterNode, LoadedKey, LockAcquisition};
 
 /// An HTTP server with a fixed behaviour for each path. It counts requests.
 #[derive(Default)]
@@ -80,15 +80,16 @@ async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
     let loader = Some(settings);
     let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
     cluster.at(1).namespaces().change("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
-    let knows = |node: &Node| node.namespace("loaded").is_ok_and(|id| node.has_loader(id));
+    let knows =
+        |node: &ClusterNode| node.namespace("loaded").is_ok_and(|id| node.read_through().has_loader(id));
     until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
     let namespace = cluster.at(1).namespace("loaded").unwrap();
     (cluster, namespace)
 }
 
-async fn load(node: &Node, namespace: u16, name: &str) -> Result<bool> {
+async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
     let key = Key::new(namespace, name.as_bytes()).unwrap();
-    node.load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
+    node.read_through().load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -120,7 +121,7 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
     let (mut cluster, namespace) = loading(settings).await;
     let key = Key::new(namespace, b"a").unwrap().fill_lease();
     let lease = LockAcquisition { key, owner: "3".to_owned(), ttl_ms: 3_600_000, wait_until: Instant::now() };
-    cluster.at(3).acquire_lock(&lease, within(LONG)).await.unwrap();
+    cluster.at(3).locks().acquire(&lease, within(LONG)).await.unwrap();
     cluster.stop(3).await;
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));
     assert_eq!(origin.fetches.load(SeqCst), 1);

@@ -10,7 +10,7 @@ use quorate_common::config::Config;
 use tokio::time::Instant;
 
 use super::harness::{LONG, TestCluster, until};
-use crate::Node;
+use crate::ClusterNode;
 use crate::admin_requests::GroupChange;
 use crate::meta_group::store::MetadataChange;
 use crate::metadata::{ClusterMetadata, META_GROUP, new_operation};
@@ -19,12 +19,12 @@ fn heals(config: &mut Config) {
     (config.rebalance, config.replace_after) = (true, 2_000);
 }
 
-fn metadata(node: &Node) -> Arc<ClusterMetadata> {
-    node.inner.requests.metadata().unwrap()
+fn metadata(node: &ClusterNode) -> Arc<ClusterMetadata> {
+    node.control.requests.metadata().unwrap()
 }
 
-fn voters(node: &Node, group: GroupId) -> Vec<NodeId> {
-    node.inner.storage.replicas.get(group).unwrap().status().voters().into_iter().collect()
+fn voters(node: &ClusterNode, group: GroupId) -> Vec<NodeId> {
+    node.control.storage.replicas.get(group).unwrap().status().voters().into_iter().collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -39,12 +39,12 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
     let started = node.membership().change_group(1, GroupChange::AddLearner(4)).await.unwrap();
     let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done);
-    let moving = node.inner.cluster.operations.create("move-slots", None, None);
-    node.inner.cluster.operations.record(moving.clone()).await.unwrap();
+    let moving = node.control.operations.create("move-slots", None, None);
+    node.control.operations.record(moving.clone()).await.unwrap();
     cluster.stop(2).await;
     let replaced =
         until("node 2 is replaced", || [1, 2].iter().all(|&group| voters(&node, group) == [1, 3, 4]));
-    node.inner.cluster.operations.with_heartbeat(&moving, replaced).await;
+    node.control.operations.with_heartbeat(&moving, replaced).await;
     assert!(metadata(&node).is_running(&moving.id));
 }
 
@@ -67,7 +67,7 @@ async fn group_without_quorum_does_not_block_healing() {
 async fn change_of_one_voter_is_one_log_entry() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(cluster.leader(1).await);
-    let (replica, gone) = (node.inner.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
+    let (replica, gone) = (node.control.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
     until("every voter has responded", || {
         replica.status().view(false).replicas.iter().all(|voter| voter.healthy)
     })
@@ -88,7 +88,7 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
         metadata.record(new_operation(1, "wrong", None, None));
         Ok(MetadataChange::Write(()))
     };
-    node.inner.cluster.metadata.update(wrong).await.unwrap();
+    node.control.metadata.update(wrong).await.unwrap();
     until("the metadata is corrected", || {
         let metadata = metadata(node);
         !metadata.operations.is_empty() && metadata.groups.values().all(|nodes| nodes.iter().eq(&[1, 2, 3]))
@@ -115,12 +115,12 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     let started = node.migration().move_slots((0, SLOTS - 1), 1).await.unwrap();
     node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     // This operation is never executed, so it cannot finish before it is cancelled.
-    let spread = node.inner.cluster.operations.create("move-slots", None, None);
+    let spread = node.control.operations.create("move-slots", None, None);
     let begin = |metadata: &mut ClusterMetadata| {
         metadata.rebalances = true;
         Ok(MetadataChange::Write(metadata.begin_migration(&spread)))
     };
-    assert!(node.inner.cluster.metadata.update(begin).await.unwrap());
+    assert!(node.control.metadata.update(begin).await.unwrap());
     assert_eq!(node.operations().cancel(&spread.id).await.unwrap().detail, "cancelled");
     // Leaders move only in a round that has skipped the slots.
     for group in 1..=3 {
@@ -164,7 +164,7 @@ async fn interrupted_growth_is_completed() {
         metadata.rebalances = true;
         Ok(MetadataChange::Write(metadata.add_group(2)))
     };
-    assert_eq!(node.inner.cluster.metadata.update(interrupt).await.unwrap(), Some(2));
+    assert_eq!(node.control.metadata.update(interrupt).await.unwrap(), Some(2));
     until("each node has a third of the slots", || {
         let metadata = metadata(node);
         let nodes: BTreeSet<_> = metadata.groups.values().flatten().collect();

@@ -28,14 +28,14 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
     let is_voter_set = |group| {
         cluster
             .at(1)
-            .inner
+            .control
             .storage
             .replicas
             .get(group)
             .is_some_and(|replica| replica.status().voters() == members)
     };
     until("the new id votes instead of the old one", || is_voter_set(META_GROUP) && is_voter_set(1)).await;
-    let metadata = || cluster.at(2).inner.requests.metadata().unwrap();
+    let metadata = || cluster.at(2).control.requests.metadata().unwrap();
     until("the old id is removed", || metadata().removed.contains(&1)).await;
     assert!(metadata().nodes.keys().eq(&members) && metadata().replaced.is_empty());
     cluster.ready(1).await;
@@ -51,11 +51,11 @@ async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin(
     for (id, group) in [(11, META_GROUP), (21, 1), (31, 1)] {
         cluster.stop(1).await;
         restart_empty(&mut cluster, 1, id).await;
-        let survivor = cluster.at(2).inner.storage.replicas.get(group).unwrap();
+        let survivor = cluster.at(2).control.storage.replicas.get(group).unwrap();
         until("the new id votes", || survivor.status().voters().contains(&id)).await;
         assert_eq!(survivor.status().voters(), BTreeSet::from([2, 3, id]), "group {group}");
     }
-    let metadata = || cluster.at(2).inner.requests.metadata().unwrap();
+    let metadata = || cluster.at(2).control.requests.metadata().unwrap();
     until("the old ids are removed", || metadata().nodes.keys().eq(&[2, 3, 31])).await;
     cluster.ready(1).await;
     assert_eq!(read(cluster.at(1), "key", Consistency::Linearizable).await.unwrap().unwrap(), "value");
@@ -73,11 +73,11 @@ async fn empty_nodes_do_not_bootstrap_while_a_seed_may_have_data() {
         restart_empty(&mut cluster, node, 10 + node).await;
     }
     // A round of probes ends with the decision to bootstrap, so the start of the next one proves that there was none.
-    let storage = &cluster.at(1).inner.storage;
+    let storage = &cluster.at(1).control.storage;
     for _ in 0..2 {
         until("the coordinator has probed its seeds", || storage.bootstrap_wait.lock().take().is_some())
             .await;
     }
     assert_eq!(storage.cluster_id(), None);
-    assert_eq!(cluster.at(2).inner.storage.cluster_id(), None);
+    assert_eq!(cluster.at(2).control.storage.cluster_id(), None);
 }

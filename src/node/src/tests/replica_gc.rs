@@ -6,26 +6,26 @@ use quorate_common::config::read_consistency::Consistency;
 
 use super::fakes::{key, within};
 use super::harness::*;
-use crate::Node;
+use crate::ClusterNode;
 use crate::admin_requests::GroupChange;
 use crate::storage::IdentityFile;
 
 /// Changes a group's members, and waits until that is done.
-async fn change(node: &Node, group: GroupId, change: GroupChange) {
+async fn change(node: &ClusterNode, group: GroupId, change: GroupChange) {
     let started = node.membership().change_group(group, change).await.unwrap();
     let finished = node.operations().wait(&started.id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
 
 /// Entries in a node's log of a group, and whether it has a snapshot and a vote.
-fn stored(node: &Node, group: GroupId) -> (u64, bool, bool) {
-    let deps = node.inner.storage.replicas.deps();
+fn stored(node: &ClusterNode, group: GroupId) -> (u64, bool, bool) {
+    let deps = node.control.storage.replicas.deps();
     let snapshot = deps.snapshots.current(group).is_some();
     (deps.log.group_stats(group).entries, snapshot, deps.log.vote(group).unwrap().is_some())
 }
 
 fn digest(cluster: &TestCluster, node: NodeId, group: GroupId) -> Option<(Option<u64>, Option<String>)> {
-    let view = cluster.at(node).inner.storage.replicas.get(group)?.status().view(true);
+    let view = cluster.at(node).control.storage.replicas.get(group)?.status().view(true);
     Some((view.applied, view.digest))
 }
 
@@ -36,7 +36,7 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
     let leader = cluster.leader(group).await;
     let gone = (1..=3).find(|node| *node != leader).unwrap();
     write(cluster.at(1), set("{one}", "old")).await.unwrap();
-    let replica = cluster.at(gone).inner.storage.replicas.get(group).unwrap();
+    let replica = cluster.at(gone).control.storage.replicas.get(group).unwrap();
     replica.snapshots().take(within(LONG)).await.unwrap();
     replica.snapshots().purge_up_to_snapshot(0).await;
     drop(replica);
@@ -49,7 +49,7 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
     // Startup does not open or wait for the deleted replica.
     cluster.stop(gone).await;
     cluster.restart(gone).await;
-    assert!(cluster.at(gone).inner.storage.replicas.get(group).is_none());
+    assert!(cluster.at(gone).control.storage.replicas.get(group).is_none());
     cluster.ready(gone).await;
     write(cluster.at(1), set("{one}", "new")).await.unwrap();
 
@@ -77,9 +77,9 @@ async fn replica_that_is_still_needed_keeps_its_data() {
     let node = cluster.at(other);
     let before = stored(node, group);
     let retired =
-        node.inner.storage.replicas.retire(group, async { false }, |_| panic!("nothing goes")).await;
+        node.control.storage.replicas.retire(group, async { false }, |_| panic!("nothing goes")).await;
     assert!(!retired.unwrap());
     assert!(stored(node, group).0 >= before.0 && stored(node, group).2);
-    until("its leader has it opened again", || node.inner.storage.replicas.get(group).is_some()).await;
-    assert!(node.inner.storage.replicas.retiring().is_empty());
+    until("its leader has it opened again", || node.control.storage.replicas.get(group).is_some()).await;
+    assert!(node.control.storage.replicas.retiring().is_empty());
 }

@@ -30,7 +30,11 @@ fn done() -> Replies {
 }
 
 async fn write(single: &SingleNode) -> Result<Replies> {
-    single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND)).await
+    single
+        .control()
+        .requests
+        .write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND))
+        .await
 }
 
 /// Returns a write's result and the number of calls, given the leader's response to the write, to its recovery, and to
@@ -45,7 +49,7 @@ async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Res
     let leader = FakePeer::start(2, rpc::WRITE, respond).await;
     single.introduce(2, &leader.addr());
     let batch = Batch::new(&[append("key", "x")]);
-    (single.inner().requests.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await, leader.calls())
+    (single.control().requests.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await, leader.calls())
 }
 
 /// The responses that leave the outcome of a write unknown.
@@ -109,7 +113,7 @@ async fn node_without_a_replica_stops_waiting_for_a_paused_leader() {
     single.introduce(2, &listener.local_addr().unwrap().to_string());
     let (pause, is_paused) = watch::channel(false);
     tokio::spawn(relay(listener, leader.addr(), is_paused));
-    let (requests, batch) = (&single.inner().requests, Batch::new(&[append("key", "x")]));
+    let (requests, batch) = (&single.control().requests, Batch::new(&[append("key", "x")]));
     // Only a node that has been in contact can fail.
     let _ = requests.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
 
@@ -148,7 +152,7 @@ async fn oversized_write_is_rejected_without_being_sent() {
     let half = set("key", "v".repeat(PROPOSAL_BYTES_MAX / 2));
     let txn = Command::Txn(Txn::new(vec![], vec![half.clone(), half]));
     let error = single
-        .inner()
+        .control()
         .requests
         .write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND))
         .await
@@ -201,7 +205,7 @@ async fn read_with_lost_response_is_retried() {
         timeout_ms,
         query: one_key(),
     };
-    let pending = single.inner().requests.read_group(read(5000), within(5 * SECOND));
+    let pending = single.control().requests.read_group(read(5000), within(5 * SECOND));
     let naming = async {
         loop {
             single.introduce(2, &leader.addr());
@@ -219,6 +223,6 @@ async fn failed_read_has_no_write_outcome() {
     single.introduce(2, DEAD_ADDR);
     let (consistency, query) = (Consistency::Lease, one_key());
     let read = GroupRead { group: REMOTE_GROUP, consistency, timeout_ms: 300, query };
-    let error = single.inner().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
+    let error = single.control().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));
 }

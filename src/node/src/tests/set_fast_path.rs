@@ -27,7 +27,7 @@ fn applied(group: &Group) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operation_count_includes_every_path() {
     let single = SingleNode::start().await;
-    let group = single.inner().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
+    let group = single.control().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
     let before = group.operations();
     group.reads().read_in_place([KeyRef::from(&key("a"))], group.now_ms(), |_| true);
     let query = GroupQuery::Keys(vec![(key("a"), ValuePart::Full)]);
@@ -44,7 +44,7 @@ async fn sets_are_retried_until_the_group_owns_its_slots() {
     let keys = names.iter().map(|name| KeyRef::new(DEFAULT_NAMESPACE, name.as_bytes()).unwrap());
     let sets: Vec<_> = keys.zip(&values).map(|(key, value)| SimpleSet { key, value }).collect();
 
-    let group = single.inner().storage.replicas.get(single.node.group_of(&key("key-7")).unwrap()).unwrap();
+    let group = single.control().storage.replicas.get(single.node.group_of(&key("key-7")).unwrap()).unwrap();
     let slots = group.map().read().owned().1.clone();
     let taken = assign(&group, SlotSet::none()).await;
     let restored = async {
@@ -57,7 +57,7 @@ async fn sets_are_retried_until_the_group_owns_its_slots() {
 
     assert!(done.iter().all(Result::is_ok));
     for (name, value) in names.iter().zip(&values) {
-        let group = single.inner().storage.replicas.get(single.node.group_of(&key(name)).unwrap()).unwrap();
+        let group = single.control().storage.replicas.get(single.node.group_of(&key(name)).unwrap()).unwrap();
         let Lookup::Hit(entry) = group.map().read().get(&key(name)) else { panic!("{name} is not there") };
         assert_eq!(entry.value, value, "{name}");
     }

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::harness::{read, set, write};
 use crate::metadata::META_GROUP;
 use crate::simulation::{Parts, wal_options};
-use crate::{Node, WriteOk};
+use crate::{ClusterNode, WriteOk};
 
 /// How long each node runs before the next one.
 const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -68,7 +68,7 @@ pub(super) struct Simulated {
     steps: LogSteps,
     disk: FaultyDisk,
     snapshots: FaultySnapshots,
-    pub(super) node: Node,
+    pub(super) node: ClusterNode,
 }
 
 impl Simulated {
@@ -86,7 +86,7 @@ impl Simulated {
             snapshots: SnapshotStore::open_simulated(&snapshots).unwrap(),
             free_bytes: Arc::new(|| Ok(1 << 40)),
         };
-        let starting = runtime.spawn(Node::start_simulated(config, addr(id, 80), parts));
+        let starting = runtime.spawn(ClusterNode::start_simulated(config, addr(id, 80), parts));
         while !starting.is_finished() {
             runtime.block_on(tokio::task::yield_now());
             steps.step();
@@ -182,7 +182,7 @@ impl Cluster {
     pub(super) fn at<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &mut self,
         at: usize,
-        work: impl FnOnce(Node) -> F,
+        work: impl FnOnce(ClusterNode) -> F,
     ) -> T {
         let work = {
             let node = &self.nodes[at];
@@ -246,12 +246,14 @@ fn a_failed_snapshot_store_ends_the_node() {
     let mut cluster = Cluster::start(7);
     cluster.nodes[0].snapshots.fail_write(0, std::io::ErrorKind::Other);
     let written = cluster.at(0, |node| async move {
-        let mut writer = node.inner.storage.replicas.deps().snapshots.begin(1)?;
+        let mut writer = node.control.storage.replicas.deps().snapshots.begin(1)?;
         writer.put(b"from elsewhere")?;
         writer.finish(SnapshotMetadata::default())
     });
     assert!(written.is_err());
-    cluster.until(|nodes| nodes[0].node.failure().is_some_and(|why| why.contains("snapshots cannot be")));
+    cluster.until(|nodes| {
+        nodes[0].node.storage().failure().is_some_and(|why| why.contains("snapshots cannot be"))
+    });
     cluster.until(|nodes| nodes[0].node.open_groups().is_empty());
     cluster.write(1, "without it").unwrap();
 }
@@ -261,14 +263,14 @@ fn a_failed_snapshot_store_ends_the_node() {
 fn snapshot_corrupt_at_runtime_is_retaken() {
     let mut cluster = Cluster::start(8);
     let taken = cluster.at(0, |node| async move {
-        let replica = node.inner.storage.replicas.get(META_GROUP).unwrap();
+        let replica = node.control.storage.replicas.get(META_GROUP).unwrap();
         replica.snapshots().take(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
-        node.inner.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
+        node.control.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
     });
     assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.corrupt(nth)), "all that is stored is corrupt");
     assert!(taken.read_raw(0).unwrap_err().is_corruption());
     cluster.until(|nodes| {
-        let store = &nodes[0].node.inner.storage.replicas.deps().snapshots;
+        let store = &nodes[0].node.control.storage.replicas.deps().snapshots;
         let new = store.current(META_GROUP).filter(|new| new.id() > taken.id());
         new.is_some_and(|new| new.metadata().last >= taken.metadata().last) && !store.is_corrupt(META_GROUP)
     });

@@ -10,7 +10,7 @@ async fn manual_snapshot_resets_the_failure_count() {
     let group = cluster.at(1).group_of(&key("key")).unwrap();
     write(cluster.at(1), set("key", "value")).await.unwrap();
     let leader = cluster.at(cluster.leader(group).await);
-    until("the node looked at the group", || leader.inner.storage.snapshots.failed(group) > 0).await;
+    until("the node looked at the group", || leader.control.storage.snapshots.failed(group) > 0).await;
     let metric = |failures| format!("quorate_group_snapshot_failures{{group=\"{group}\"}} {failures}\n");
     assert!(leader.metrics().contains(&metric(1)));
     leader.snapshot(group, within(LONG)).await.unwrap();

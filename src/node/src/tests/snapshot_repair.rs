@@ -9,7 +9,7 @@ use quorate_common::error::ErrorKind;
 
 use super::fakes::{key, within};
 use super::harness::*;
-use crate::Node;
+use crate::ClusterNode;
 use crate::metadata::META_GROUP;
 
 /// Large enough that a snapshot's chunks take most of the store's files.
@@ -47,7 +47,7 @@ async fn with_snapshots() -> (TestCluster, GroupId) {
 async fn take_snapshots(cluster: &TestCluster, group: GroupId) {
     let applied = cluster
         .at(cluster.leader(group).await)
-        .inner
+        .control
         .storage
         .replicas
         .get(group)
@@ -56,7 +56,7 @@ async fn take_snapshots(cluster: &TestCluster, group: GroupId) {
         .view(false)
         .applied;
     for node in 1..=3 {
-        let replica = cluster.at(node).inner.storage.replicas.get(group).unwrap();
+        let replica = cluster.at(node).control.storage.replicas.get(group).unwrap();
         until("it has applied everything", || replica.status().view(false).applied >= applied).await;
         replica.snapshots().take(within(LONG)).await.unwrap();
         replica.snapshots().purge_up_to_snapshot(0).await;
@@ -87,12 +87,12 @@ fn corrupt(cluster: &TestCluster, node: NodeId, bytes: u64) {
     assert!(corrupt > 0, "there is nothing large to corrupt");
 }
 
-fn waits(node: &Node, group: GroupId) -> bool {
-    node.inner.storage.replicas.repair_of(group).is_some()
+fn waits(node: &ClusterNode, group: GroupId) -> bool {
+    node.control.storage.replicas.repair_of(group).is_some()
 }
 
-fn digest(node: &Node, group: GroupId) -> (Option<u64>, Option<String>) {
-    let view = node.inner.storage.replicas.get(group).unwrap().status().view(true);
+fn digest(node: &ClusterNode, group: GroupId) -> (Option<u64>, Option<String>) {
+    let view = node.control.storage.replicas.get(group).unwrap().status().view(true);
     (view.applied, view.digest)
 }
 
@@ -133,7 +133,7 @@ async fn repaired_after(bytes: u64) {
     // The repair survives a restart.
     cluster.stop(2).await;
     cluster.restart(2).await;
-    assert!(!waits(cluster.at(2), group), "{:?}", cluster.at(2).inner.storage.replicas.repair_of(group));
+    assert!(!waits(cluster.at(2), group), "{:?}", cluster.at(2).control.storage.replicas.repair_of(group));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -168,13 +168,13 @@ async fn a_group_found_corrupt_while_the_node_runs_is_repaired() {
     let (cluster, group) = with_snapshots().await;
     let led_by = cluster.leader(group).await;
     let node = cluster.at((1..=3).find(|&node| node != led_by).unwrap());
-    let store = node.inner.storage.replicas.deps().snapshots.clone();
+    let store = node.control.storage.replicas.deps().snapshots.clone();
     // Otherwise its leader would make it reopen immediately.
-    node.inner.storage.replicas.set_stopping(true);
-    node.inner.storage.replicas.close(group).await;
+    node.control.storage.replicas.set_stopping(true);
+    node.control.storage.replicas.close(group).await;
     store.remove(group).unwrap();
-    node.inner.storage.replicas.set_stopping(false);
-    until("it is open again", || node.inner.storage.replicas.get(group).is_some()).await;
+    node.control.storage.replicas.set_stopping(false);
+    until("it is open again", || node.control.storage.replicas.get(group).is_some()).await;
     assert!(store.current(group).is_some(), "it has a peer's snapshot");
     let found = read(node, "{one}3", Consistency::Local).await.unwrap();
     assert_eq!(found.as_deref(), Some(&value(3)[..]));
@@ -190,11 +190,11 @@ async fn installed_snapshot_is_not_set_aside_again() {
     corrupt(&cluster, 2, OF_CHUNKS);
     cluster.restart(2).await;
     assert!(waits(cluster.at(2), group));
-    cluster.at(2).inner.storage.replicas.set_stopping(true);
+    cluster.at(2).control.storage.replicas.set_stopping(true);
     for node in [1, 3] {
         cluster.restart(node).await;
     }
-    let host = || &cluster.at(2).inner.storage.replicas;
+    let host = || &cluster.at(2).control.storage.replicas;
     until("the snapshot was installed", || {
         host().repair_of(group).is_some_and(|tried| tried.contains("stopping"))
     })
@@ -204,8 +204,8 @@ async fn installed_snapshot_is_not_set_aside_again() {
     for node in [1, 3] {
         cluster.stop(node).await;
     }
-    cluster.at(2).inner.storage.replicas.set_stopping(false);
+    cluster.at(2).control.storage.replicas.set_stopping(false);
     until("it is open", || !waits(cluster.at(2), group)).await;
-    let current = cluster.at(2).inner.storage.replicas.deps().snapshots.current(group);
+    let current = cluster.at(2).control.storage.replicas.deps().snapshots.current(group);
     assert_eq!(current.map(|snapshot| snapshot.id()), adopted);
 }

@@ -11,7 +11,7 @@ use super::harness::LONG;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn staged_value_is_written_by_one_command() {
     let single = SingleNode::start().await;
-    let requests = &single.inner().requests;
+    let requests = &single.control().requests;
     let key = key("large");
     let group = single.node.group_of(&key).unwrap();
     let bytes: Bytes = (0..=u8::MAX).cycle().take(1_000).collect();

@@ -19,16 +19,24 @@ use crate::rpc::GroupRead;
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn wrongly_cached_leader_redirects_to_the_real_one() {
     let cluster = TestCluster::start().await;
-    let groups: Vec<GroupId> =
-        cluster.at(1).inner.requests.metadata().unwrap().groups.keys().copied().chain([META_GROUP]).collect();
+    let groups: Vec<GroupId> = cluster
+        .at(1)
+        .control
+        .requests
+        .metadata()
+        .unwrap()
+        .groups
+        .keys()
+        .copied()
+        .chain([META_GROUP])
+        .collect();
     for group in groups {
         let leader = cluster.leader(group).await;
         let others: Vec<NodeId> = (1..=3).filter(|node| *node != leader).collect();
         let [client, wrong] = others[..] else { panic!("three nodes") };
-        let parts = &cluster.at(client).inner;
+        let parts = &cluster.at(client).control;
         parts.requests.cache_leader(group, Some(wrong));
         let view: GroupView = parts
-            .cluster
             .admin
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
             .await
@@ -43,8 +51,8 @@ async fn node_removal_succeeds_despite_stale_leader_cache() {
     let gone = cluster.leader(META_GROUP).await;
     let client = (1..=3).find(|node| *node != gone).unwrap();
     let wrong = (1..=3).find(|node| *node != gone && *node != client).unwrap();
-    for group in cluster.at(client).inner.requests.metadata().unwrap().groups.keys().copied() {
-        cluster.at(client).inner.requests.cache_leader(group, Some(wrong));
+    for group in cluster.at(client).control.requests.metadata().unwrap().groups.keys().copied() {
+        cluster.at(client).control.requests.cache_leader(group, Some(wrong));
     }
     let started = cluster.at(client).membership().remove_node(gone).await.unwrap();
     let finished = cluster.at(client).operations().wait(&started.id, within(LONG)).await.unwrap();
@@ -71,7 +79,7 @@ async fn node_removal_continues_at_the_next_leader() {
     membership.transfer_leader(1, next, within(LONG)).await.unwrap();
 
     removal.await.unwrap();
-    let view = cluster.at(next).inner.cluster.admin.view_from_leader(1).await.unwrap();
+    let view = cluster.at(next).control.admin.view_from_leader(1).await.unwrap();
     assert!(!view.summary.voters.contains(&gone), "{view:?}");
 }
 
@@ -82,23 +90,22 @@ async fn requests_bypass_cached_leader_that_is_down() {
     let mut cluster = TestCluster::start().await;
     cluster.stop(3).await;
     let node = cluster.at(1);
-    until("node 3 is missed", || node.inner.requests.is_unresponsive(3)).await;
-    let groups: Vec<GroupId> = node.inner.requests.metadata().unwrap().groups.keys().copied().collect();
+    until("node 3 is missed", || node.control.requests.is_unresponsive(3)).await;
+    let groups: Vec<GroupId> = node.control.requests.metadata().unwrap().groups.keys().copied().collect();
     for group in groups {
-        node.inner.requests.cache_leader(group, Some(3));
+        node.control.requests.cache_leader(group, Some(3));
         let read: GroupRead = GroupRead {
             group,
             consistency: Consistency::Linearizable,
             timeout_ms: 0,
             query: GroupQuery::Keys(Vec::new()),
         };
-        node.inner.requests.read_group(read, within(LONG)).await.unwrap();
-        node.inner.requests.cache_leader(group, Some(3));
-        node.inner.requests.write_group(group, Batch::new(&[set("a", "1")]), within(LONG)).await.unwrap();
-        node.inner.requests.cache_leader(group, Some(3));
+        node.control.requests.read_group(read, within(LONG)).await.unwrap();
+        node.control.requests.cache_leader(group, Some(3));
+        node.control.requests.write_group(group, Batch::new(&[set("a", "1")]), within(LONG)).await.unwrap();
+        node.control.requests.cache_leader(group, Some(3));
         let view: GroupView = node
-            .inner
-            .cluster
+            .control
             .admin
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
             .await
@@ -116,13 +123,12 @@ async fn status_finds_the_leader_when_the_cached_one_left_the_group() {
     let node = cluster.at(gone % 3 + 1);
     let started = node.membership().change_group(1, GroupChange::RemoveVoter(gone)).await.unwrap();
     assert_eq!(node.operations().wait(&started.id, within(LONG)).await.unwrap().state, OperationState::Done);
-    until("its replica is gone", || cluster.at(gone).inner.storage.replicas.get(1).is_none()).await;
+    until("its replica is gone", || cluster.at(gone).control.storage.replicas.get(1).is_none()).await;
     for client in 1..=3 {
-        let parts = &cluster.at(client).inner;
+        let parts = &cluster.at(client).control;
         parts.requests.cache_leader(1, Some(gone));
         // On a busy machine one query may time out, but the next continues from there.
-        let found =
-            async { while parts.cluster.status.group_view(1, false).await.unwrap().seen_by != leader {} };
+        let found = async { while parts.status.group_view(1, false).await.unwrap().seen_by != leader {} };
         tokio::time::timeout(LONG, found).await.unwrap_or_else(|_| panic!("node {client} finds no leader"));
     }
 }

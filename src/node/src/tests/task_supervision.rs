@@ -1,10 +1,10 @@
 //! A node with a dead essential task is not ready.
 
 use super::harness::{TestCluster, until};
-use crate::Node;
+use crate::ClusterNode;
 
 /// Returns the detail of the check `tasks` if that check fails.
-fn dead_tasks(node: &Node) -> Option<String> {
+fn dead_tasks(node: &ClusterNode) -> Option<String> {
     let view = node.status().ready();
     let failed = view.checks.into_iter().find(|check| check.name == "tasks" && !check.ok)?;
     assert!(!view.ready);
@@ -25,7 +25,7 @@ async fn panic_in_essential_task_makes_node_not_ready() {
 async fn stopped_replica_makes_node_not_ready() {
     let cluster = TestCluster::of(1, |_| {}).await;
     let node = cluster.at(1);
-    let group = node.inner.storage.replicas.all().pop().unwrap();
+    let group = node.control.storage.replicas.all().pop().unwrap();
     assert_eq!(group.dead_task(), None);
     group.shutdown().await;
     // The state machine's task ends in the same way when applying an entry panics.

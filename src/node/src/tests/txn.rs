@@ -15,10 +15,10 @@ use super::fakes::{SingleNode, key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster};
 use crate::limits::TXN_OVERDUE;
-use crate::{Node, Read};
+use crate::{ClusterNode, Read};
 
 /// One key of each group, in ascending order of the groups.
-pub(super) fn one_of_each_group(node: &Node) -> Vec<Key> {
+pub(super) fn one_of_each_group(node: &ClusterNode) -> Vec<Key> {
     let groups = 1..=3;
     let first = |group: GroupId| {
         (0..).map(|n| key(&format!("key:{n}"))).find(|key| node.group_of(key).unwrap() == group).unwrap()
@@ -35,7 +35,7 @@ fn txn(watched: &[(&Key, Condition)], commands: Vec<Command>) -> Txn {
 }
 
 /// Reads the keys' values at a single point in time.
-async fn values(node: &Node, keys: &[Key]) -> Vec<Option<String>> {
+async fn values(node: &ClusterNode, keys: &[Key]) -> Vec<Option<String>> {
     let read = |key: &Key| Read {
         key: key.clone(),
         consistency: Consistency::Linearizable,
@@ -159,7 +159,7 @@ async fn transfers_between_groups_keep_the_sum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
     let single = SingleNode::start().await;
-    let requests = &single.inner().requests;
+    let requests = &single.control().requests;
     let keys = one_of_each_group(&single.node);
     let start_ms = harness::write(&single.node, set(&keys[2], "old")).await.unwrap().time_ms;
     let (slow, abandoned) = (TxnId(1), TxnId(2));
@@ -184,7 +184,7 @@ async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
 async fn groups_resolve_abandoned_transactions() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
-    let requests = &node.inner.requests;
+    let requests = &node.control.requests;
     let keys = one_of_each_group(node);
     for (number, is_decided) in [(1, false), (2, true)] {
         let id = TxnId(number);
@@ -229,7 +229,7 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let mut reads = vec![read(&keys[0]); (quorate_base::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
-    let results = single.inner().requests.read_by_transaction(&reads, within(LONG)).await;
+    let results = single.control().requests.read_by_transaction(&reads, within(LONG)).await;
     assert_eq!(results.len(), reads.len());
     for result in results {
         assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);
@@ -266,7 +266,7 @@ fn increment(key: &Key) -> Command {
     Command::Incr(Incr { key: key.clone(), by: 1, init: None, condition: Condition::None })
 }
 
-async fn read_all(node: &Node, keys: &[Key]) -> Vec<crate::ReadOk> {
+async fn read_all(node: &ClusterNode, keys: &[Key]) -> Vec<crate::ReadOk> {
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
     let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
     found.into_iter().map(Result::unwrap).collect()

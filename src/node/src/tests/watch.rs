@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster, set, write};
-use crate::{Node, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
+use crate::{ClusterNode, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 
 const KEYS: usize = 60;
 
@@ -40,7 +40,7 @@ struct Copy {
 
 impl Copy {
     /// Applies an event received from `node`.
-    async fn apply(&mut self, node: &Node, event: &WatchEvent) {
+    async fn apply(&mut self, node: &ClusterNode, event: &WatchEvent) {
         let delivered = match event {
             WatchEvent::Changed(delivered) => delivered,
             WatchEvent::Progress(_) => return,
@@ -69,11 +69,11 @@ impl Copy {
 }
 
 /// Watches briefly on each node in rotation, until `done` is set and all changes have arrived.
-async fn watch_around(nodes: Vec<Node>, done: Arc<AtomicBool>) -> Copy {
+async fn watch_around(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
     let (mut copy, mut cursor) = (Copy::default(), None::<WatchCursor>);
     for round in 0.. {
         let node = &nodes[round % nodes.len()];
-        let mut watcher = node.watch(everything(), cursor);
+        let mut watcher = node.watches().watch(everything(), cursor);
         watcher.begin().await;
         let (deadline, was_done) = (Instant::now() + Duration::from_millis(300), done.load(Ordering::SeqCst));
         loop {
@@ -115,12 +115,12 @@ fn line(out: &mut Vec<u8>, event: &WatchEvent, cursor: &WatchCursor) -> Result<(
 
 /// Like `watch_around`, but without values and next to a second watcher. The two share encoded events, so
 /// each resumes from the other's cursors.
-async fn watch_beside(nodes: Vec<Node>, done: Arc<AtomicBool>) -> Copy {
+async fn watch_beside(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
     let (mut copy, mut cursor) = (Copy::default(), None::<WatchCursor>);
     let watch = WatchSpec { values: false, ..everything() };
     for round in 0.. {
         let node = &nodes[round % nodes.len()];
-        let [mut first, mut second] = [(); 2].map(|()| node.watch(watch.clone(), cursor.clone()));
+        let [mut first, mut second] = [(); 2].map(|()| node.watches().watch(watch.clone(), cursor.clone()));
         first.begin().await;
         second.begin().await;
         let other = tokio::spawn(async move { while first.next_text(line).await.is_ok() {} });
@@ -153,7 +153,7 @@ async fn watch_beside(nodes: Vec<Node>, done: Arc<AtomicBool>) -> Copy {
     unreachable!()
 }
 
-async fn stored(node: &Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
+async fn stored(node: &ClusterNode) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let page = node.scan_prefix(all_keys(), b"key:", within(LONG)).await.unwrap();
     assert_eq!(page.next, 0);
     page.found
@@ -165,10 +165,10 @@ async fn stored(node: &Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
 /// Clients write through all nodes while `disturb` runs. Returns what a watcher knows in the end, and what the store has.
 async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
     cluster: &TestCluster,
-    watch: fn(Vec<Node>, Arc<AtomicBool>) -> W,
+    watch: fn(Vec<ClusterNode>, Arc<AtomicBool>) -> W,
     disturb: impl Future<Output = ()>,
 ) -> (Copy, BTreeMap<Vec<u8>, Vec<u8>>) {
-    let nodes: Vec<Node> = (1..=3).map(|id| cluster.at(id).clone()).collect();
+    let nodes: Vec<ClusterNode> = (1..=3).map(|id| cluster.at(id).clone()).collect();
     let (done, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let watching = tokio::spawn(watch(nodes.clone(), done.clone()));
     let writing = nodes.iter().cloned().zip(0..).map(|(node, client)| {
@@ -198,7 +198,7 @@ async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
 }
 
 /// Waits for the end of an operation.
-async fn await_done(node: &Node, started: Result<Operation>) {
+async fn await_done(node: &ClusterNode, started: Result<Operation>) {
     let finished = node.operations().wait(&started.unwrap().id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
@@ -212,7 +212,7 @@ pub(super) async fn rotate_slots_and_leaders(cluster: &TestCluster) {
             .await;
         let group = u32::from(round % 3) + 1;
         let leader = cluster.leader(group).await;
-        let replica = cluster.at(leader).inner.storage.replicas.get(group).unwrap();
+        let replica = cluster.at(leader).control.storage.replicas.get(group).unwrap();
         // Leadership may already have changed.
         let _ = replica.members().transfer_to(leader % 3 + 1, within(LONG)).await;
     }

@@ -16,13 +16,12 @@ use quorate_group::WatchedKeys;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::WatchCursor;
 use super::merger::{ChangeMerger, SourcedChange};
+use super::{WatchCursor, Watches};
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN,
     WATCHER_QUEUE_KEY_BYTES, WATCHER_QUEUE_MAX,
 };
-use crate::routing::Requests;
 
 const WATCH_PAUSE: Duration = Duration::from_millis(2);
 /// The maximum pause between polls, which adds to delivery latency.
@@ -248,8 +247,9 @@ impl WatchDispatcher {
     }
 }
 
-impl Requests {
-    pub(crate) async fn dispatch_changes(self: Arc<Self>) {
+impl Watches {
+    /// Fills the inboxes of the watchers. Never returns.
+    pub(crate) async fn dispatch_changes(self) {
         loop {
             self.dispatcher.wake.notified().await;
             let result = self.follow_changes().await;
@@ -264,7 +264,8 @@ impl Requests {
 
     async fn follow_changes(&self) -> Result<()> {
         let mut confirmed_at = Instant::now();
-        let mut merger = ChangeMerger::from_now(self, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
+        let mut merger =
+            ChangeMerger::from_now(&self.requests, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
         self.dispatcher.begin(merger.cursor.clone(), confirmed_at);
         let mut confirms_again = false;
         loop {
@@ -279,10 +280,10 @@ impl Requests {
             }
             let keys = &WatchedKeys::Prefix(Vec::new());
             let (consistency, within) = match confirms {
-                true => (Consistency::Linearizable, self.with_round_trips(WATCH_CONFIRMED_WITHIN)),
+                true => (Consistency::Linearizable, self.requests.with_round_trips(WATCH_CONFIRMED_WITHIN)),
                 false => (Consistency::Local, REQUEST_TIMEOUT_DEFAULT),
             };
-            let changes = match merger.read(self, keys, consistency, started + within).await {
+            let changes = match merger.read(&self.requests, keys, consistency, started + within).await {
                 Ok(Some(changes)) => changes,
                 Ok(None) => return Ok(()),
                 // A leaderless group must not block the changes of the others.
@@ -297,9 +298,10 @@ impl Requests {
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {
-                let has_all = merger.cursor.groups().all(|group| self.storage.replicas.get(group).is_some());
+                let has_all =
+                    merger.cursor.groups().all(|group| self.requests.storage.replicas.get(group).is_some());
                 let wait = if has_all { confirmed_every } else { WATCH_POLL };
-                let _ = timeout(wait, self.storage.replicas.deps().changes.changed()).await;
+                let _ = timeout(wait, self.requests.storage.replicas.deps().changes.changed()).await;
             }
             sleep(pause).await;
         }

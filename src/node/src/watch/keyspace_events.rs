@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_group::{EntryEvents, KeyEventFeed};
 use quorate_state::map::KeyEvent;
@@ -21,6 +20,7 @@ use crate::limits::{
     KEY_EVENTS_PAUSE_MAX, KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX,
 };
 use crate::metadata::ClusterMetadata;
+use crate::resp_bridge::RespBridge;
 use crate::routing::Requests;
 use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, RedisCommands};
 
@@ -37,10 +37,7 @@ struct GroupEvents {
     was_leader: bool,
 }
 
-pub(crate) async fn publish_keyspace_events(
-    requests: Arc<Requests>,
-    redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
-) {
+pub(crate) async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<RespBridge>) {
     let feed = &requests.storage.replicas.deps().key_events;
     let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
     loop {
@@ -48,7 +45,7 @@ pub(crate) async fn publish_keyspace_events(
             true => feed.take().await,
             false => timeout(KEY_EVENTS_LEADER_CHECK_INTERVAL, feed.take()).await.unwrap_or_default(),
         };
-        let subscribers = redis.lock().clone();
+        let subscribers = resp_bridge.redis();
         let (Some(metadata), Some(subscribers)) = (requests.metadata(), subscribers) else { continue };
         let is_published = |event: &KeyEvent| metadata.publishes(event);
         for entry in taken {

@@ -5,7 +5,6 @@
 //! - Each watcher first reads the changes that it missed, and then consumes the inbox that the dispatcher
 //!   fills.
 
-pub(crate) mod blocked_keys;
 mod cursor;
 mod dispatcher;
 pub(crate) mod keyspace_events;
@@ -17,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use cursor::WatchCursor;
-pub(crate) use dispatcher::WatchDispatcher;
+use dispatcher::WatchDispatcher;
 use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Inbox};
 use merger::{ChangeMerger, SourcedChange, read_page};
 use quorate_base::GroupId;
@@ -117,6 +116,7 @@ pub enum WatchEvent {
 /// A watch: a subscription to the changes of a key, a prefix or all namespaces.
 pub struct Watcher {
     requests: Arc<Requests>,
+    dispatcher: Arc<WatchDispatcher>,
     keys: WatchedKeys,
     watch: WatchSpec,
     /// The position of the last delivered event. `None` before the watch has started.
@@ -144,10 +144,21 @@ enum WatchPhase {
     Live(Arc<Inbox>),
 }
 
-impl Requests {
+/// The watches of one node.
+#[derive(Clone)]
+pub struct Watches {
+    requests: Arc<Requests>,
+    dispatcher: Arc<WatchDispatcher>,
+}
+
+impl Watches {
+    pub(crate) fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, dispatcher: Arc::default() }
+    }
+
     /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
     /// acknowledged before the call. Returns `None` if the leader is unavailable or has compacted some of the changes.
-    pub(crate) async fn changes_after(
+    pub async fn changes_after(
         &self,
         group: GroupId,
         cursor: &WatchCursor,
@@ -155,7 +166,8 @@ impl Requests {
     ) -> Option<GroupChanges> {
         let (after, keys) = (Some(cursor.position(group)), WatchedKeys::Prefix(Vec::new()));
         let request = ChangesAfter { after, keys, waits_for_txns: true };
-        let page = read_page(self, group, request, Consistency::Linearizable, deadline).await.ok()??;
+        let page =
+            read_page(&self.requests, group, request, Consistency::Linearizable, deadline).await.ok()??;
         let sourced = page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange {
             group,
             position,
@@ -167,7 +179,8 @@ impl Requests {
         Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
     }
 
-    pub(crate) fn watch(self: &Arc<Self>, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
+    /// Starts watching keys, either from now or from a cursor obtained on any node.
+    pub fn watch(&self, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
         let keys = match &watch.key {
             Some(key) => WatchedKeys::One(key.as_bytes().to_vec()),
             None => {
@@ -180,7 +193,8 @@ impl Requests {
         let (waiting, ready) = Default::default();
         let next_progress = Instant::now() + watch.progress_every;
         Watcher {
-            requests: self.clone(),
+            requests: self.requests.clone(),
+            dispatcher: self.dispatcher.clone(),
             keys,
             watch,
             cursor,
@@ -381,7 +395,7 @@ impl Watcher {
                     () = sleep_until(self.next_progress) => true,
                 };
                 let (changes, reached) = match is_progress || !self.is_in_step {
-                    true => self.requests.dispatcher.take(inbox),
+                    true => self.dispatcher.take(inbox),
                     false => (inbox.take(), None),
                 };
                 let Some(changes) = changes else {
@@ -400,8 +414,7 @@ impl Watcher {
     }
 
     async fn join(&mut self) {
-        let (inbox, start) =
-            self.requests.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
+        let (inbox, start) = self.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
         let cursor = self.cursor.get_or_insert_with(|| start.clone());
         if !cursor.is_same_cluster(&start) {
             (*cursor, self.has_missed) = (start, true);

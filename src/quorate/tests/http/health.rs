@@ -19,7 +19,7 @@ async fn node_is_ready_until_it_drains() {
     assert_eq!(view["ready"], true);
     assert!(view["checks"].as_array().unwrap().iter().all(|check| check["ok"] == true), "{view}");
 
-    cluster.servers[0].node.drain();
+    cluster.servers[0].node.storage().drain();
     let problem = client.get("/readyz").await.problem(503, "not-ready");
     assert_eq!(problem["detail"], "drain: the node is stopping");
     assert_eq!(client.get("/livez").await.status, 200);

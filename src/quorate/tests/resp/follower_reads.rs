@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 
 use crate::support::{Cluster, Redis, request};
 
@@ -11,7 +11,7 @@ const GETS_PER_CONNECTION: usize = 4;
 const VALUE_BYTES: usize = 16 << 10;
 
 /// Returns the number of frames and bytes that a node has received from its peers.
-fn received(node: &Node) -> [usize; 2] {
+fn received(node: &ClusterNode) -> [usize; 2] {
     let text = node.metrics();
     ["quorate_peer_frames_in_total ", "quorate_peer_bytes_in_total "]
         .map(|name| text.lines().find_map(|line| line.strip_prefix(name)).expect(name).parse().unwrap())
@@ -27,7 +27,7 @@ async fn concurrent_gets_at_a_follower_share_frames_and_transfer_no_value() {
     let deadline = Instant::now() + Duration::from_secs(60);
     // Heartbeats and elections also count, so a loaded machine may need several measurements.
     loop {
-        let follower = cluster.servers.iter().find(|server| !server.node.leads(1)).unwrap();
+        let follower = cluster.servers.iter().find(|server| !server.node.storage().leads(1)).unwrap();
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
             connections.push(Redis::connect(follower.resp).await);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_base::key::Key;
 use quorate_common::api_types::OperationState;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::rdb::RdbValue;
@@ -23,7 +23,7 @@ fn key(name: &str) -> Key {
 }
 
 /// Returns a name in another group than `name`.
-fn in_other_group(node: &Node, name: &str) -> String {
+fn in_other_group(node: &ClusterNode, name: &str) -> String {
     let group = node.group_of(&key(name)).unwrap();
     let mut names = (0..1_000).map(|number| format!("other{number}"));
     names.find(|other| node.group_of(&key(other)).unwrap() != group).unwrap()
@@ -60,7 +60,7 @@ async fn two_nodes() -> Cluster {
 
 fn address_without_replica(cluster: &Cluster, name: &str) -> SocketAddr {
     let group = cluster.servers[0].node.group_of(&key(name)).unwrap();
-    cluster.servers.iter().find(|server| !server.node.has_replica(group)).unwrap().resp
+    cluster.servers.iter().find(|server| !server.node.storage().has_replica(group)).unwrap().resp
 }
 
 #[tokio::test(flavor = "multi_thread")]

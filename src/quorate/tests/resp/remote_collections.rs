@@ -57,7 +57,7 @@ async fn concurrent_scripts_on_a_remote_collection_are_serializable() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call_args(&["RPUSH", LIST, &padding]).await, ":1");
     let group = cluster.servers[0].node.group_of(&Key::new(0, LIST.as_bytes()).unwrap()).unwrap();
-    let remote = cluster.servers.iter().find(|server| !server.node.has_replica(group));
+    let remote = cluster.servers.iter().find(|server| !server.node.storage().has_replica(group));
     let address = remote.expect("the group has only one replica").resp;
 
     let start = Instant::now();

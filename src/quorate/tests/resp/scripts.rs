@@ -176,7 +176,7 @@ async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
     let other = (0..100).map(|number| format!("other{number}")).find(|name| group_of(name) != group).unwrap();
     drop(node);
     let leader = eventually("the group has a leader", async || {
-        cluster.servers.iter().position(|server| server.node.leads(group))
+        cluster.servers.iter().position(|server| server.node.storage().leads(group))
     })
     .await;
     let leader = cluster.servers.remove(leader);

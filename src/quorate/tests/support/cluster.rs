@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
-use quorate_node::{Node, Starting};
+use quorate_node::{ClusterNode, Starting};
 use quorate_redis_server::{ListenerKind, Resp};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -20,7 +20,7 @@ const ATTEMPTS: usize = 5;
 
 /// One running node.
 pub(crate) struct Server {
-    pub(crate) node: Node,
+    pub(crate) node: ClusterNode,
     pub(crate) client: Client,
     pub(crate) http: SocketAddr,
     pub(crate) resp: SocketAddr,

@@ -15,7 +15,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, p
 use quorate_base::key::Key;
 use quorate_base::{NodeId, mutant};
 use quorate_common::error::Result;
-use quorate_node::{Delegation, Latches, Node, WriteOk};
+use quorate_node::{ClusterNode, Delegation, Latches, WriteOk};
 use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
 use tokio::sync::oneshot;
@@ -66,7 +66,7 @@ pub(crate) struct Publication {
 /// Writes a transaction. If it has messages, writes a key and commits, also returns the [`Publication`] to pass to
 /// [`publish`].
 pub(crate) async fn write(
-    node: &Node,
+    node: &ClusterNode,
     mut txn: Txn,
     latches: Option<Latches>,
     delegation: Option<Delegation>,
@@ -108,7 +108,7 @@ pub(crate) async fn write(
 }
 
 async fn commit(
-    node: &Node,
+    node: &ClusterNode,
     txn: Txn,
     latches: Option<Latches>,
     delegation: Option<Delegation>,
@@ -132,10 +132,10 @@ fn request(tag: u8, id: u64) -> Vec<u8> {
 }
 
 /// Sends a request to all nodes, including this one. The future returns the responses of those that are alive.
-fn send(node: &Node, request: Vec<u8>) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
+fn send(node: &ClusterNode, request: Vec<u8>) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
     let request = Bytes::from(request);
-    let own = node.redis().map(|redis| (node.id(), redis.handle_broadcast(request.clone())));
-    let others = node.broadcast(request);
+    let own = node.resp_bridge().redis().map(|redis| (node.id(), redis.handle_broadcast(request.clone())));
+    let others = node.resp_bridge().broadcast(request);
     async {
         let mut responses = others.await;
         responses.extend(own);
@@ -147,7 +147,11 @@ fn send(node: &Node, request: Vec<u8>) -> impl Future<Output = Vec<(NodeId, Byte
 /// Without a `publication` they are delivered at once.
 ///
 /// The caller must hold no latch or lock: delivery waits for concurrent transactions on the same keys.
-pub(crate) async fn publish(node: &Node, publication: Option<Publication>, messages: &[Message]) -> Vec<u64> {
+pub(crate) async fn publish(
+    node: &ClusterNode,
+    publication: Option<Publication>,
+    messages: &[Message],
+) -> Vec<u64> {
     if messages.is_empty() {
         return Vec::new();
     }
@@ -170,7 +174,7 @@ pub(crate) async fn publish(node: &Node, publication: Option<Publication>, messa
     // The client's later messages must not overtake these.
     let mut query = vec![COMMIT_ORDER];
     put_u64(&mut query, id);
-    join_all(delayed.into_iter().map(|from| node.query_node(from, query.clone().into()))).await;
+    join_all(delayed.into_iter().map(|from| node.resp_bridge().query_node(from, query.clone().into()))).await;
     counts
 }
 

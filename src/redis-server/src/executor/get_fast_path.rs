@@ -10,7 +10,7 @@ use quorate_commands::protocol::parse::Frame;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::trace::{AccessKind, Protocol, RequestStats};
 use quorate_net::auth::{Caller, Denied, Verb};
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ pub(super) const GET: &str = "get";
 /// could be batched with them. Returns the number executed and their request statistics.
 pub(super) async fn execute(
     shared: &RespShared,
-    node: &Node,
+    node: &ClusterNode,
     session: &Session,
     (caller, context): (&Result<Caller, Denied>, &Context),
     frames: &[Frame],
@@ -37,7 +37,7 @@ pub(super) async fn execute(
         && session.reply_mode == ReplyMode::On
         && !session.is_resp2_subscriber()
         && node.namespaces().exists(context.namespace);
-    if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
+    if !is_eligible || node.has_rate(context.namespace) || node.read_through().has_loader(context.namespace) {
         return (count, stats);
     }
     let may_read = |key: KeyRef<'_>| acl::is_key_allowed(caller, Verb::Read, key);

@@ -35,7 +35,7 @@ use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{LoadedKey, Node, Read, ReadOk, WriteOk};
+use quorate_node::{ClusterNode, LoadedKey, Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Encode, Reply};
 use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome;
@@ -187,7 +187,7 @@ const UNKNOWN: &str = "unknown";
 
 struct Executor<'a> {
     shared: &'a RespShared,
-    node: &'a Node,
+    node: &'a ClusterNode,
     context: Context,
     /// The connection's identity for the duration of this run.
     caller: Result<Caller, Denied>,
@@ -214,8 +214,9 @@ impl Executor<'_> {
         let commands = frames.len() - at;
         let mut run = CommandRun::new(commands);
         // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
-        let may_mix =
-            commands > 1 && self.session.tracking.is_none() && !self.node.has_loader(self.context.namespace);
+        let may_mix = commands > 1
+            && self.session.tracking.is_none()
+            && !self.node.read_through().has_loader(self.context.namespace);
         // A `local` read that follows a logged one could return an older value.
         let may_log_reads =
             may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;

@@ -20,7 +20,7 @@ impl Executor<'_> {
     /// # Errors
     /// The error reply for the first command, if one of its keys could not be loaded.
     pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
-        if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
+        if !self.node.read_through().has_loader(self.context.namespace) || self.session.queue.is_some() {
             return Ok(frames.len());
         }
         let others = frames.iter().take_while(|frame| !reads_through(frame)).count();
@@ -37,7 +37,7 @@ impl Executor<'_> {
                 break;
             }
         }
-        let loaded = self.node.load(&keys, self.deadline()).await;
+        let loaded = self.node.read_through().load(&keys, self.deadline()).await;
         for (key, loaded) in keys.into_iter().zip(&loaded) {
             if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
                 self.uncached.insert(key, uncached.clone());

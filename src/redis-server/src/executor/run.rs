@@ -9,7 +9,7 @@ use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{Node, Read, WriteOk};
+use quorate_node::{ClusterNode, Read, WriteOk};
 use quorate_state::command::{Access, Command, Get, Growth, Txn};
 use quorate_util::outcome::Outcome;
 
@@ -92,7 +92,7 @@ impl CommandRun {
 
     /// Accounts for the reads that would be logged if `command` joined the run. Returns `false` if their values are too
     /// large, in which case the run must end before the command. An empty run accepts every command.
-    pub(super) fn reserve_reads(&mut self, node: &Node, command: &PreparedCommand) -> bool {
+    pub(super) fn reserve_reads(&mut self, node: &ClusterNode, command: &PreparedCommand) -> bool {
         let add_value = |total: usize, bytes: usize| {
             (bytes <= RESP_LOGGED_VALUE_BYTES_MAX && total + bytes <= RESP_RUN_READ_BYTES_MAX)
                 .then_some(total + bytes)
@@ -118,7 +118,7 @@ impl CommandRun {
     }
 
     /// Accounts for the reads of a `MULTI` block. They are logged whatever their size, but may fill the run.
-    pub(super) fn count_txn_reads(&mut self, node: &Node, txn: &Txn) {
+    pub(super) fn count_txn_reads(&mut self, node: &ClusterNode, txn: &Txn) {
         for command in &txn.commands {
             if let Command::Get(Get { key, part }) = command {
                 self.read_bytes += node.estimate_read_bytes(key, part);

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
-use quorate_node::{Node, Read, ReadOk};
+use quorate_node::{ClusterNode, Read, ReadOk};
 use tokio::time::Instant;
 
 use super::Executor;
@@ -39,7 +39,7 @@ impl Executor<'_> {
 /// Writes the invalidations for a command run whose replies start at `replies_at` in `out`.
 pub(super) async fn write_invalidations(
     shared: &RespShared,
-    node: &Node,
+    node: &ClusterNode,
     session: &mut Session,
     out: &mut BytesMut,
     replies_at: usize,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use tokio::time::Instant;
 
 use super::RespMetrics;
@@ -90,15 +90,15 @@ impl RespMetrics {
         self.rate_sample.lock().map_or([0; 3], |sample| sample.per_second)
     }
 
-    pub(crate) fn since_reset(&self, node: &Node) -> Totals {
+    pub(crate) fn since_reset(&self, node: &ClusterNode) -> Totals {
         self.totals(node).since(&self.reset.lock())
     }
 
-    pub(crate) fn reset(&self, node: &Node) {
+    pub(crate) fn reset(&self, node: &ClusterNode) {
         *self.reset.lock() = self.totals(node);
     }
 
-    fn totals(&self, node: &Node) -> Totals {
+    fn totals(&self, node: &ClusterNode) -> Totals {
         let errors = self.errors.lock().clone();
         let rows = (0..=command_table::rows()).map(|row| (row, self.command_stats(row)));
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
@@ -112,9 +112,9 @@ impl RespMetrics {
             ("total_net_input_bytes", self.bytes_in.total()),
             ("total_net_output_bytes", self.bytes_out.total()),
             ("rejected_connections", count(&self.rejected)),
-            ("expired_keys", node.expired_keys()),
-            ("evicted_keys", node.evicted_keys()),
-            ("evicted_clients", node.evicted_clients()),
+            ("expired_keys", node.storage().expired_keys()),
+            ("evicted_keys", node.storage().evicted_keys()),
+            ("evicted_clients", node.client_memory().evicted_clients()),
             ("keyspace_hits", hits),
             ("keyspace_misses", misses),
             ("total_error_replies", errors.values().sum()),

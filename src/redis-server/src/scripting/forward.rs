@@ -18,7 +18,7 @@ use quorate_commands::protocol::{Value, encode};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::Caller;
 use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
-use quorate_node::{DelegatedProposal, Delegation, Node};
+use quorate_node::{ClusterNode, DelegatedProposal, Delegation};
 use quorate_state::command::ProposalTag;
 use quorate_util::clock;
 use quorate_util::outcome::Outcome;
@@ -87,14 +87,14 @@ pub(super) struct Delegator {
 /// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally instead, for
 /// example because this node leads or the leader has failed.
 pub(super) async fn run(
-    node: &Node,
+    node: &ClusterNode,
     job: &ScriptJob,
     context: &Context,
     protocol: RespVersion,
 ) -> Option<Vec<Value>> {
     let (steps, deadline) = (&job.steps, job.deadline);
     let first = steps.first()?.keys().next()?;
-    let group = node.group_of(&first).ok().filter(|&group| !node.leads(group))?;
+    let group = node.group_of(&first).ok().filter(|&group| !node.storage().leads(group))?;
     let (leader, _) = node.leader_of(&first).filter(|(leader, _)| *leader != node.id())?;
     let grant = match &job.actor.caller {
         Ok(Caller::Trusted) => None,
@@ -121,7 +121,7 @@ pub(super) async fn run(
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.send_script(leader, &first, request.encode(), respond_by).await {
+        match node.resp_bridge().send_script(leader, &first, request.encode(), respond_by).await {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
                 Some(NOT_EXECUTED) | None => return None,
@@ -280,7 +280,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
 }
 
 /// Resolves a forwarded token id to a caller, or returns `None` if this node does not accept the token.
-fn caller(node: &Node, grant: Option<&str>) -> Option<Caller> {
+fn caller(node: &ClusterNode, grant: Option<&str>) -> Option<Caller> {
     let authenticator = node.authenticator();
     let Some(id) = grant else { return (!authenticator.is_enabled()).then_some(Caller::Trusted) };
     let grant = authenticator.grant_by_id(id)?;

@@ -277,7 +277,7 @@ fn restore_policy(arg: &Bytes) -> Result<Policy, Value> {
 }
 
 async fn compile(call: &Call<'_>, code: Bytes, deadline: Instant) -> Result<Library, Value> {
-    if call.node.is_out_of_memory() {
+    if call.node.storage().is_out_of_memory() {
         return Err(out_of_memory());
     }
     call.shared

@@ -6,7 +6,7 @@ use quorate_base::limits::IMPORT_EXPANSION_MAX;
 use quorate_commands::commands::spec::{Property, Spec};
 use quorate_commands::plan::Plan;
 use quorate_common::client_memory::MemoryCharge;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::command::Command;
 use quorate_state::rdb::RdbValue;
 
@@ -33,8 +33,8 @@ pub(crate) fn charge_decoded(charge: &mut MemoryCharge, spec: &Spec, plan: &Plan
 }
 
 /// Returns whether a plan should run like a script: on a worker thread, and with remote collections left where they are.
-pub(crate) fn is_offloaded(node: &Node, spec: &Spec, plan: &Plan) -> bool {
-    let is_remote = |key: &Key| node.group_of(key).is_ok_and(|group| !node.has_replica(group));
+pub(crate) fn is_offloaded(node: &ClusterNode, spec: &Spec, plan: &Plan) -> bool {
+    let is_remote = |key: &Key| node.group_of(key).is_ok_and(|group| !node.storage().has_replica(group));
     match plan {
         Plan::Read { keys, part, .. } if spec.has(Property::EncodesValue) => keys
             .iter()

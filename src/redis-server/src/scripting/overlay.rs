@@ -28,7 +28,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, Node, Read, ReadOk, StagedWrites};
+use quorate_node::{ClusterNode, Delegation, ExpiryLock, Latches, MemoryCharge, Read, ReadOk, StagedWrites};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
@@ -70,7 +70,7 @@ pub(super) struct Savepoint {
 
 /// The read set and buffered writes of one attempt of a script or transaction.
 pub(super) struct Overlay {
-    node: Node,
+    node: ClusterNode,
     runtime: Handle,
     deadline: Instant,
     /// When the current script or transaction must stop. It is never after `deadline`.
@@ -111,7 +111,7 @@ pub(super) struct Overlay {
 
 impl Overlay {
     pub(super) fn new(
-        node: Node,
+        node: ClusterNode,
         (actor, context): (Actor, Context),
         consistency: Consistency,
         deadline: Instant,
@@ -317,7 +317,7 @@ impl Overlay {
         self.read_set.push((key.clone(), found.unchanged()));
         self.read_key_bytes += key.user_key().len() as u64;
         // A stale read reports the time of the last log entry, which may be a second old.
-        let now_ms = found.time_ms.max(self.node.time_of(found.group));
+        let now_ms = found.time_ms.max(self.node.storage().time_of(found.group));
         let before_ms = found
             .entry
             .as_ref()

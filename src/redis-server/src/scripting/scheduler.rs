@@ -20,7 +20,7 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::{Caller, Verb};
 use quorate_node::Latches;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Node, StagedWrites};
+use quorate_node::{ClusterNode, StagedWrites};
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -145,7 +145,7 @@ impl ScriptScheduler {
     /// Runs work that changes nothing in the cluster on a worker thread.
     pub(super) async fn on_worker<T: Send + 'static>(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         owner: Owner,
         deadline: Instant,
         work: impl FnOnce() -> Result<T, Value> + Send + 'static,
@@ -156,7 +156,7 @@ impl ScriptScheduler {
     /// Like [`Self::on_worker`], but the owner's next work cannot use the thread until the permit is dropped.
     async fn on_reserved_worker<T: Send + 'static>(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         owner: Owner,
         deadline: Instant,
         work: impl FnOnce() -> Result<T, Value> + Send + 'static,
@@ -172,7 +172,7 @@ impl ScriptScheduler {
         }
     }
 
-    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobReplies {
+    pub(super) async fn run(self: &Arc<Self>, node: &ClusterNode, job: Arc<ScriptJob>) -> JobReplies {
         // A job that cannot write commits nothing, and in a queue it would delay the writers.
         let first = job.keys().next().filter(|_| !job.is_read_only());
         let (reply_tx, reply_rx) = oneshot::channel();
@@ -197,7 +197,7 @@ impl ScriptScheduler {
     ///
     /// Returns the replies of the first commands, at least one. If these replies are large, the remaining commands are
     /// not executed, and the caller submits them again.
-    pub(super) async fn run_each(self: &Arc<Self>, node: &Node, job: ScriptJob) -> Vec<Value> {
+    pub(super) async fn run_each(self: &Arc<Self>, node: &ClusterNode, job: ScriptJob) -> Vec<Value> {
         let job = Arc::new(job);
         let error = match self.run(node, job.clone()).await {
             Ok(replies) => return replies,
@@ -231,7 +231,7 @@ impl ScriptScheduler {
     }
 
     /// Queues a job behind a batch that uses its keys, or starts it if there is none.
-    fn enqueue(self: &Arc<Self>, node: &Node, key: Key, queued: QueuedJob) -> Result<(), Value> {
+    fn enqueue(self: &Arc<Self>, node: &ClusterNode, key: Key, queued: QueuedJob) -> Result<(), Value> {
         let shared_keys = queued.job.shared_keys(node);
         // A job with watched keys runs alone, so that a failed condition can be attributed to it.
         let runs_alone = !queued.job.watched.is_empty();
@@ -249,7 +249,7 @@ impl ScriptScheduler {
     }
 
     /// Executes the jobs of a queue until it is empty.
-    async fn serve(self: Arc<Self>, node: Node, key: Key, first: QueuedJob) {
+    async fn serve(self: Arc<Self>, node: ClusterNode, key: Key, first: QueuedJob) {
         let mut next = vec![first];
         let mut contention = Contention::None;
         while !next.is_empty() {
@@ -261,7 +261,7 @@ impl ScriptScheduler {
     }
 
     /// Executes jobs as one batch. If that fails and a retry is safe, retries each job separately.
-    async fn execute_batch(&self, node: &Node, queued: Vec<QueuedJob>, contention: &mut Contention) {
+    async fn execute_batch(&self, node: &ClusterNode, queued: Vec<QueuedJob>, contention: &mut Contention) {
         let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
         let failed = match self.execute_and_publish(node, &jobs, contention).await {
             Ok(results) => {
@@ -288,7 +288,7 @@ impl ScriptScheduler {
     /// must not begin while the jobs still block them.
     async fn execute_and_publish(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         jobs: &[Arc<ScriptJob>],
         contention: &mut Contention,
     ) -> Result<Vec<JobReplies>, BatchFailure> {
@@ -311,7 +311,7 @@ impl ScriptScheduler {
     /// Jobs that cannot write need only a snapshot of those keys, so they release the latches before they run.
     async fn execute_with_retries(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         jobs: &[Arc<ScriptJob>],
         contention: &mut Contention,
     ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
@@ -419,7 +419,7 @@ impl From<Error> for BatchFailure {
     }
 }
 
-fn spans_groups(node: &Node, keys: &[Key]) -> bool {
+fn spans_groups(node: &ClusterNode, keys: &[Key]) -> bool {
     let Some((first, others)) = keys.split_first() else { return false };
     let group = node.group_of(first).ok();
     others.iter().any(|key| node.group_of(key).ok() != group)
@@ -427,7 +427,7 @@ fn spans_groups(node: &Node, keys: &[Key]) -> bool {
 
 /// Latches keys until `extension` after the deadline, if there is time for another attempt.
 async fn latch_for_retry(
-    node: &Node,
+    node: &ClusterNode,
     keys: &[Key],
     deadline: Instant,
     extension: Duration,
@@ -479,7 +479,7 @@ impl ScriptJob {
     }
 
     /// Returns the job's first keys if they span groups.
-    fn shared_keys(&self, node: &Node) -> Vec<SharedKey> {
+    fn shared_keys(&self, node: &ClusterNode) -> Vec<SharedKey> {
         let keys: Vec<Key> = self.keys().take(SCRIPT_SHARED_KEYS_MAX).collect();
         if !spans_groups(node, &keys) {
             return Vec::new();

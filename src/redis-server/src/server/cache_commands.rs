@@ -116,7 +116,7 @@ pub(super) async fn get(call: &mut Call<'_>) -> Result<Value, Value> {
         Some(lease_ttl) => {
             let refresh = Duration::from_millis(refresh_ms.unwrap_or(0));
             let options = FillOptions { lease_ttl, wait_until, refresh };
-            call.node.read_or_fill(read, options, deadline).await?
+            call.node.fill_leases().read_or_fill(read, options, deadline).await?
         }
         None => (call.node.read(read, deadline).await?, FillLease::Busy),
     };
@@ -147,7 +147,7 @@ pub(super) async fn set(call: &mut Call<'_>) -> Result<Value, Value> {
     let set = Set { key, value: value.clone(), content, expiry, condition: Condition::None };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     Ok(write_reply(match token {
-        Some(token) => call.node.write_filled(set, token, deadline).await,
+        Some(token) => call.node.fill_leases().write_filled(set, token, deadline).await,
         None => call.node.write(Command::Set(set), deadline).await,
     }))
 }
@@ -160,7 +160,7 @@ pub(super) async fn absent(call: &mut Call<'_>) -> Result<Value, Value> {
     let ttl_ms = px_ms.ok_or_else(syntax_error)?;
     let key = authorized_key(call, key, &[Verb::Write])?;
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    Ok(write_reply(call.node.write_absent(&key, ttl_ms, token, deadline).await))
+    Ok(write_reply(call.node.fill_leases().write_absent(&key, ttl_ms, token, deadline).await))
 }
 
 /// `CACHE.INVALIDATE TAG tag …` or `CACHE.INVALIDATE PREFIX prefix`: invalidates all keys with one of the

@@ -137,7 +137,7 @@ fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
 
 fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, system_bytes } =
-        call.node.memory_usage();
+        call.node.storage().memory_usage();
     let mut lines = Vec::from(size_lines("used_memory", used_bytes));
     if let Some(resident) = resident_bytes {
         lines.extend(size_lines("used_memory_rss", resident));
@@ -169,7 +169,7 @@ fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
     vec![
         line("loading", u8::from(super::connection::is_unavailable(call))),
         line("aof_enabled", 1),
-        line("aof_last_write_status", if call.node.is_disk_full() { "err" } else { "ok" }),
+        line("aof_last_write_status", if call.node.storage().is_disk_full() { "err" } else { "ok" }),
     ]
 }
 
@@ -196,7 +196,7 @@ fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
     let alone = || vec![line("role", "master"), line("connected_slaves", 0)];
     let mut lines = cluster::replication_info(call).unwrap_or_else(alone);
     // The nodes of a cluster share one history. No node has the id 0.
-    lines.extend(call.node.cluster_id().map(|id| line("master_replid", redis_node_id(&id, 0))));
+    lines.extend(call.node.storage().cluster_id().map(|id| line("master_replid", redis_node_id(&id, 0))));
     lines
 }
 
@@ -239,7 +239,7 @@ fn cluster_mode(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
-    let [replicas, leaderships] = call.node.replicas_and_leaderships();
+    let [replicas, leaderships] = call.node.storage().replicas_and_leaderships();
     vec![
         line("quorate_version", env!("CARGO_PKG_VERSION")),
         line("quorate_node", call.node.id()),

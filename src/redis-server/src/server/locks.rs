@@ -30,7 +30,7 @@ pub(super) async fn acquire(call: &mut Call<'_>) -> Result<Value, Value> {
     let (key, owner) = lock_of(call, name, owner)?;
     let wait_until = Instant::now() + Duration::from_millis(wait_ms);
     let request = LockAcquisition { key, owner, ttl_ms, wait_until };
-    Ok(match call.node.acquire_lock(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await? {
+    Ok(match call.node.locks().acquire(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await? {
         LockResult::Acquired(lock) => Value::Int(lock.fence as i64),
         LockResult::Busy(_) => Value::Null,
     })
@@ -40,7 +40,7 @@ pub(super) async fn acquire(call: &mut Call<'_>) -> Result<Value, Value> {
 pub(super) async fn release(call: &mut Call<'_>) -> Result<Value, Value> {
     let [name, owner] = call.arguments else { return Err(syntax_error()) };
     let (key, owner) = lock_of(call, name, owner)?;
-    Ok(Value::flag(call.node.release_lock(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?))
+    Ok(Value::flag(call.node.locks().release(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?))
 }
 
 /// Returns the key of a lock and the name of its owner, if the caller may write that key.

@@ -26,7 +26,7 @@ pub(super) fn wait(call: &mut Call<'_>) -> Value {
         _ => {
             call.session.uses_wait = true;
             let is_known = !std::mem::take(&mut call.session.has_async_write);
-            Value::Int(if is_known { guaranteed_followers(call.node.voters_min()) } else { 0 })
+            Value::Int(if is_known { guaranteed_followers(call.node.storage().voters_min()) } else { 0 })
         }
     }
 }
@@ -45,7 +45,8 @@ pub(super) fn wait_aof(call: &Call<'_>) -> Value {
         _ => {
             let namespace = (call.session.write_scope != WriteScope::Any).then_some(call.session.namespace);
             let is_synced = !call.session.has_async_write && call.node.syncs_writes(namespace);
-            let counts = if is_synced { [1, guaranteed_followers(call.node.voters_min())] } else { [0, 0] };
+            let counts =
+                if is_synced { [1, guaranteed_followers(call.node.storage().voters_min())] } else { [0, 0] };
             Value::Array(counts.into_iter().map(Value::Int).collect())
         }
     }

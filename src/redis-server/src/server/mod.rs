@@ -16,19 +16,19 @@ mod subcommand_specs;
 mod tracking;
 
 use bytes::Bytes;
-pub(crate) use cluster::topology::{host_and_port, redis_node_id};
-pub(crate) use command_specs::COMMANDS;
-pub(crate) use misc_commands::time;
 use quorate_commands::commands::spec::{Property, Spec};
 use quorate_commands::errors::UNAVAILABLE;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 
 use crate::pubsub::TopicKind;
 use crate::scripting::{commands, functions};
 use crate::session::Session;
 use crate::{RespShared, command_table, sentinel, transaction};
+pub(crate) use cluster::topology::{host_and_port, redis_node_id};
+pub(crate) use command_specs::COMMANDS;
+pub(crate) use misc_commands::time;
 
 /// A command about a connection or the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub(crate) enum ScriptSource {
 /// One invocation of a connection or server command.
 pub(crate) struct Call<'a> {
     pub(crate) shared: &'a RespShared,
-    pub(crate) node: &'a Node,
+    pub(crate) node: &'a ClusterNode,
     pub(crate) context: Context,
     pub(crate) session: &'a mut Session,
     /// The arguments after the name of the command.

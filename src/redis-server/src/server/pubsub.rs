@@ -15,7 +15,7 @@ use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::{KeyEventBatch, Node};
+use quorate_node::{ClusterNode, KeyEventBatch};
 
 use super::{Call, help, subcommand_error};
 use crate::acl::may_inspect;
@@ -111,14 +111,14 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     put_bytes(&mut body, channel);
     put_bytes(&mut body, text);
     let local_count = call.shared.broker.publish(is_shard, channel, text) as u64;
-    let responses = call.node.broadcast(body.into()).await;
+    let responses = call.node.resp_bridge().broadcast(body.into()).await;
     let counts = responses.into_iter().filter_map(|(_, response)| Decoder::new(response).varint().ok());
     Value::Int((local_count + counts.sum::<u64>()) as i64)
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
 /// Returns whether any node has a subscriber that is catching up.
-pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, batch: &KeyEventBatch) -> bool {
+pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batch: &KeyEventBatch) -> bool {
     let mut body = vec![KEY_EVENTS];
     put_value(&mut body, &(batch.group, batch.previous, batch.is_after_loss));
     for (position, key, (channel, text)) in &batch.events {
@@ -128,7 +128,7 @@ pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, batch: &Key
         put_bytes(&mut body, text);
     }
     broker.publish_key_events(batch, true);
-    let responses = node.broadcast(body.into()).await;
+    let responses = node.resp_bridge().broadcast(body.into()).await;
     broker.is_catching_up() || responses.iter().any(|(_, response)| response.first() == Some(&1))
 }
 
@@ -220,8 +220,10 @@ async fn topics(call: &Call<'_>, kind: TopicKind) -> BTreeMap<Bytes, u64> {
     if call.session.listener_kind == ListenerKind::Cluster {
         return all;
     }
-    let query = |peer| call.node.query_node(peer, Bytes::from(vec![TOPICS, kind as u8]));
-    for response in join_all(call.node.peers().into_iter().map(query)).await.into_iter().flatten() {
+    let query = |peer| call.node.resp_bridge().query_node(peer, Bytes::from(vec![TOPICS, kind as u8]));
+    for response in
+        join_all(call.node.resp_bridge().peers().into_iter().map(query)).await.into_iter().flatten()
+    {
         let mut input = Decoder::new(response);
         while let (Ok(name), Ok(count)) = (input.bytes(), input.varint()) {
             *all.entry(name).or_default() += count;

@@ -26,7 +26,7 @@ use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_base::slot::slot_of;
 use quorate_common::client_memory::ClientMemory;
 use quorate_net::auth::Verb;
-use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_node::{ClusterNode, DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSet};
 use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
@@ -121,14 +121,14 @@ impl Tracker {
 
     /// Registers a client, starting the change feed task if needed. Waits until the feed is current, so that
     /// no later change is missed.
-    pub(crate) async fn register(self: &Arc<Self>, node: &Node, client: TrackingClient) {
+    pub(crate) async fn register(self: &Arc<Self>, node: &ClusterNode, client: TrackingClient) {
         let mut confirmed = self.confirmed.subscribe();
         loop {
             if !std::mem::replace(&mut self.state.lock().is_feed_running, true) {
                 let (namespace, prefix, key, values) = Default::default();
                 let watch =
                     WatchSpec { namespace, prefix, key, values, progress_every: TRACKING_CONFIRMED_EVERY };
-                let follow = self.clone().run_change_feed(node.watch(watch, None));
+                let follow = self.clone().run_change_feed(node.watches().watch(watch, None));
                 tokio::spawn(node.task_monitor().essential("client tracking", follow));
             }
             // A client registered before the feed is confirmed would be disconnected immediately.
@@ -204,11 +204,13 @@ impl Tracker {
     }
 
     /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that failed.
-    pub(crate) async fn catch_up(&self, node: &Node, group: GroupId, deadline: Instant) -> bool {
+    pub(crate) async fn catch_up(&self, node: &ClusterNode, group: GroupId, deadline: Instant) -> bool {
         let mut groups = vec![group];
         while let Some(group) = groups.pop() {
             let cursor = self.state.lock().cursor.clone();
-            let Some(page) = node.changes_after(group, &cursor, deadline).await else { return false };
+            let Some(page) = node.watches().changes_after(group, &cursor, deadline).await else {
+                return false;
+            };
             for delivered in &page.changes {
                 // The write may have been applied before its slot migrated.
                 if let ChangeKind::AcquiredSlots(from) = delivered.change().kind {

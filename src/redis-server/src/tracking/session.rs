@@ -10,7 +10,7 @@ use quorate_commands::commands::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 use quorate_state::command::Reply;
 
 use super::{TrackedAccess, Tracker};
@@ -164,7 +164,7 @@ impl Tracking {
     }
 
     /// Returns the groups in which the run may have changed cached keys, or `None` if it has no writes to report.
-    pub(crate) fn written_groups(&mut self, node: &Node) -> Option<BTreeSet<GroupId>> {
+    pub(crate) fn written_groups(&mut self, node: &ClusterNode) -> Option<BTreeSet<GroupId>> {
         match std::mem::take(&mut self.written) {
             WrittenKeys::None => None,
             WrittenKeys::Some(keys) => Some(keys.iter().filter_map(|key| node.group_of(key).ok()).collect()),

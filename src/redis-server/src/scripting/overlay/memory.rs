@@ -7,7 +7,7 @@
 use quorate_commands::commands::spec::Spec;
 use quorate_commands::lua::MemoryPolicy;
 use quorate_commands::protocol::Value;
-use quorate_node::Node;
+use quorate_node::ClusterNode;
 
 /// The state of the out-of-memory check during one attempt.
 #[derive(Debug, Default)]
@@ -20,13 +20,13 @@ pub(super) struct MemoryCheck {
 
 impl MemoryCheck {
     /// Checks a script before it starts.
-    pub(super) fn begin_script(&mut self, node: &Node, policy: MemoryPolicy) -> Result<(), Value> {
+    pub(super) fn begin_script(&mut self, node: &ClusterNode, policy: MemoryPolicy) -> Result<(), Value> {
         self.is_exempt = policy != MemoryPolicy::UntilFirstWrite;
         if policy == MemoryPolicy::Deny { self.require_free_memory(node) } else { Ok(()) }
     }
 
     /// Checks a command that a script calls.
-    pub(super) fn admit_call(&mut self, node: &Node, spec: &Spec) -> Result<(), Value> {
+    pub(super) fn admit_call(&mut self, node: &ClusterNode, spec: &Spec) -> Result<(), Value> {
         if !self.is_exempt && may_grow(spec) {
             self.require_free_memory(node)?;
         }
@@ -44,8 +44,8 @@ impl MemoryCheck {
         !self.needs_free_memory
     }
 
-    fn require_free_memory(&mut self, node: &Node) -> Result<(), Value> {
-        if node.is_out_of_memory() {
+    fn require_free_memory(&mut self, node: &ClusterNode) -> Result<(), Value> {
+        if node.storage().is_out_of_memory() {
             return Err(out_of_memory());
         }
         self.needs_free_memory = true;

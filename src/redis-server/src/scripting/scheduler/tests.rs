@@ -46,7 +46,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
         log_segment: 4 << 20,
         ..Config::default()
     };
-    let node = Node::start(config, address).await.unwrap();
+    let node = ClusterNode::start(config, address).await.unwrap();
     let ready = async {
         while !node.status().ready().ready {
             tokio::time::sleep(Duration::from_millis(10)).await;

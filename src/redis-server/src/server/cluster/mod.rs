@@ -64,7 +64,8 @@ pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     }
     let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
     let topology = call.shared.routes.current(call.node)?;
-    let report = ClusterReport { cluster: call.node.cluster_id().unwrap_or_default(), topology: &topology };
+    let report =
+        ClusterReport { cluster: call.node.storage().cluster_id().unwrap_or_default(), topology: &topology };
     let name = subcommand.to_ascii_lowercase();
     Ok(match (name.as_slice(), arguments) {
         (b"slots", []) => report.slots(),

@@ -1,11 +1,16 @@
 //! The node's interface to its RESP server, for Redis commands and messages that do not arrive over a RESP
 //! connection.
 
+mod broadcast;
+
 use std::pin::pin;
 use std::sync::Arc;
 
+use broadcast::Broadcasts;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -14,7 +19,8 @@ use quorate_net::transport::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 
 use crate::limits::{LEADER_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
-use crate::{GroupChanges, Node, WatchCursor, rpc};
+use crate::routing::Requests;
+use crate::rpc;
 
 /// Commands that a client sent over HTTP.
 #[derive(Debug, Clone)]
@@ -58,13 +64,13 @@ pub trait RedisCommands: Send + Sync {
     /// Runs a script forwarded by another node.
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Handles a message of [`Node::broadcast`] from another node, and responds without blocking.
+    /// Handles a message of [`RespBridge::broadcast`] from another node, and responds without blocking.
     fn handle_broadcast(&self, message: Bytes) -> Bytes;
 
     /// Disconnects this node's subscribers, because they have missed messages.
     fn disconnect_subscribers(&self);
 
-    /// Handles a request of [`Node::query_node`].
+    /// Handles a request of [`RespBridge::query_node`].
     fn handle_query(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Sends keyspace notifications to the subscribers on all nodes.
@@ -76,46 +82,43 @@ pub trait RedisCommands: Send + Sync {
     fn publish_master_switch(&self, old_address: &str, new_address: &str);
 }
 
-impl Node {
+/// The RESP server of this node, and the connections to those of its peers.
+pub struct RespBridge {
+    requests: Arc<Requests>,
+    broadcasts: Arc<Broadcasts>,
+    /// Executes Redis commands that did not arrive over RESP.
+    redis: Mutex<Option<Arc<dyn RedisCommands>>>,
+}
+
+impl RespBridge {
+    pub(crate) fn new(requests: Arc<Requests>) -> Self {
+        Self { broadcasts: Arc::new(Broadcasts::new(requests.clone())), requests, redis: Mutex::default() }
+    }
+
+    /// Drops the RESP server, which refers to the node.
+    pub(crate) fn close(&self) {
+        *self.redis.lock() = None;
+    }
+
+    /// Delivers a peer's batch of messages, and returns the response.
+    pub(crate) fn receive_broadcast(&self, from: NodeId, batch: Bytes) -> Result<Bytes, DecodeError> {
+        self.broadcasts.receive(from, batch, self.redis().as_deref())
+    }
+
     /// Registers the RESP server with the node.
     pub fn serve_redis(&self, commands: Arc<dyn RedisCommands>) {
-        *self.inner.redis.lock() = Some(commands);
+        *self.redis.lock() = Some(commands);
     }
 
     /// Returns the RESP server, or `None` once the node has stopped.
     pub fn redis(&self) -> Option<Arc<dyn RedisCommands>> {
-        self.inner.redis.lock().clone()
-    }
-
-    /// Returns the number of clients that were disconnected because client buffers exceeded their limit.
-    pub fn evicted_clients(&self) -> u64 {
-        self.inner.client_memory.evicted_clients()
-    }
-
-    /// Returns the data groups that this node knows.
-    pub fn data_groups(&self) -> Vec<GroupId> {
-        self.inner
-            .requests
-            .metadata()
-            .map(|metadata| metadata.groups.keys().copied().collect())
-            .unwrap_or_default()
-    }
-
-    /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
-    /// acknowledged before the call. Returns `None` if the changes are unavailable.
-    pub async fn changes_after(
-        &self,
-        group: GroupId,
-        cursor: &WatchCursor,
-        deadline: Instant,
-    ) -> Option<GroupChanges> {
-        self.inner.requests.changes_after(group, cursor, deadline).await
+        self.redis.lock().clone()
     }
 
     /// Returns the other nodes of the cluster.
     pub fn peers(&self) -> Vec<NodeId> {
-        let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
-        metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id).collect()
+        let Some(metadata) = self.requests.metadata() else { return Vec::new() };
+        metadata.nodes.keys().copied().filter(|node| *node != self.requests.storage.id).collect()
     }
 
     /// Queues a message for the RESP server of every other node, which receives it once and in order, or else disconnects
@@ -123,24 +126,20 @@ impl Node {
     pub fn broadcast(&self, message: Bytes) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
         let mut responses = Vec::new();
         for peer in self.peers() {
-            let response = self.inner.requests.send_message(peer, message.clone());
+            let response = self.broadcasts.send_message(peer, message.clone());
             responses.push(async move { Some((peer, response.await?)) });
         }
         async { join_all(responses).await.into_iter().flatten().collect() }
     }
 
-    /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
-    pub fn has_failed(&self, node: NodeId) -> bool {
-        self.inner.requests.has_failed(node)
-    }
-
     /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down or slow.
     pub async fn query_node(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
-        if peer == self.inner.storage.id {
+        if peer == self.requests.storage.id {
             return Some(self.redis()?.handle_query(query).await);
         }
-        let requests = &self.inner.requests;
-        if self.inner.storage.transport.health(peer).is_some_and(|health| health.state != PeerState::Alive) {
+        let requests = &self.requests;
+        if self.requests.storage.transport.health(peer).is_some_and(|health| health.state != PeerState::Alive)
+        {
             return None;
         }
         requests.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, REQUEST_TIMEOUT_DEFAULT).await.ok()
@@ -159,12 +158,12 @@ impl Node {
         deadline: Instant,
     ) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
-        let mut call = pin!(self.inner.requests.call_unless_failed(node, rpc::SCRIPT, message, within));
+        let mut call = pin!(self.requests.call_unless_failed(node, rpc::SCRIPT, message, within));
         let response = loop {
             if let Ok(response) = timeout(LEADER_CHECK_INTERVAL, &mut call).await {
                 break response;
             }
-            if self.leader_of(key).is_some_and(|(leader, _)| leader != node) {
+            if self.requests.leader_of(key).is_some_and(|(leader, _)| leader != node) {
                 break Err(CallError::Lost("it lost the leadership".into()));
             }
         };

@@ -19,19 +19,20 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::RedisCommands;
 use crate::limits::{
     BROADCAST_BACKLOG_BYTES_MAX, BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE,
     REQUEST_TIMEOUT_DEFAULT,
 };
 use crate::routing::Requests;
-use crate::{RedisCommands, rpc};
+use crate::rpc;
 
 /// The memory of a queued message in addition to its body, in bytes.
 const MESSAGE_EXTRA_BYTES: usize = 256;
 
 /// This node's end of the message streams to and from its peers.
-#[derive(Debug)]
 pub(crate) struct Broadcasts {
+    requests: Arc<Requests>,
     started_at: Instant,
     outboxes: Mutex<BTreeMap<NodeId, Outbox>>,
     /// For each peer, its stream and the number of the next message to deliver.
@@ -136,13 +137,11 @@ impl Outbox {
     }
 }
 
-impl Default for Broadcasts {
-    fn default() -> Self {
-        Self { started_at: Instant::now(), outboxes: Mutex::default(), expected: Mutex::default() }
-    }
-}
-
 impl Broadcasts {
+    pub(crate) fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, started_at: Instant::now(), outboxes: Mutex::default(), expected: Mutex::default() }
+    }
+
     /// Delivers the new messages of a peer's batch, and returns a result for each message of a prefix of the batch. The
     /// result of a message that is not delivered now is empty.
     pub(crate) fn receive(
@@ -182,13 +181,7 @@ impl Broadcasts {
         }
         Ok(results.into())
     }
-}
 
-fn is_absent(health: &Health) -> bool {
-    health.state != PeerState::Alive
-}
-
-impl Requests {
     /// Queues a message for a peer. The future returns the peer's result, or `None` once the peer is down or has taken too
     /// long. The message is delivered even then, and even if the future is dropped.
     pub(crate) fn send_message(
@@ -196,9 +189,9 @@ impl Requests {
         peer: NodeId,
         body: Bytes,
     ) -> impl Future<Output = Option<Bytes>> {
-        let mut outboxes = self.broadcasts.outboxes.lock();
+        let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(peer).or_insert_with(Outbox::new);
-        let is_skipped = mutant!(SkipSuspectedNode) && self.is_unresponsive(peer);
+        let is_skipped = mutant!(SkipSuspectedNode) && self.requests.is_unresponsive(peer);
         let response = (!is_skipped).then(|| outbox.push(body));
         if !std::mem::replace(&mut outbox.is_sending, true) {
             tokio::spawn(self.clone().drain_outbox(peer));
@@ -208,7 +201,7 @@ impl Requests {
             tokio::select! {
                 biased;
                 response = timeout(REQUEST_TIMEOUT_DEFAULT, response?) => response.ok()?.ok(),
-                () = self.await_health(peer, is_absent) => None,
+                () = self.requests.await_health(peer, is_absent) => None,
             }
         }
     }
@@ -216,12 +209,13 @@ impl Requests {
     async fn drain_outbox(self: Arc<Self>, peer: NodeId) {
         loop {
             // The timeout notices that the peer was removed.
-            let alive = self.await_health(peer, |health| !is_absent(health));
+            let alive = self.requests.await_health(peer, |health| !is_absent(health));
             let is_alive = timeout(REQUEST_TIMEOUT_DEFAULT, alive).await.is_ok();
-            let is_member = self.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
+            let is_member =
+                self.requests.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
             let (first, batch) = {
-                let mut outboxes = self.broadcasts.outboxes.lock();
-                if !is_member || self.storage.replicas.is_stopping() && !is_alive {
+                let mut outboxes = self.outboxes.lock();
+                if !is_member || self.requests.storage.replicas.is_stopping() && !is_alive {
                     outboxes.remove(&peer);
                 }
                 let Some(outbox) = outboxes.get_mut(&peer) else { return };
@@ -236,18 +230,22 @@ impl Requests {
             };
             // A slow link gets a second for each MiB.
             let within = REQUEST_TIMEOUT_DEFAULT + Duration::from_secs(batch.len() as u64 >> 20);
-            match self.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
+            match self.requests.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
                 Ok(response) => {
-                    if let Some(outbox) = self.broadcasts.outboxes.lock().get_mut(&peer) {
+                    if let Some(outbox) = self.outboxes.lock().get_mut(&peer) {
                         outbox.acknowledge(first, response);
                     }
                 }
-                Err(_) if self.storage.replicas.is_stopping() => {
-                    self.broadcasts.outboxes.lock().remove(&peer);
+                Err(_) if self.requests.storage.replicas.is_stopping() => {
+                    self.outboxes.lock().remove(&peer);
                     return;
                 }
                 Err(_) => sleep(BROADCAST_RETRY_PAUSE).await,
             }
         }
     }
+}
+
+fn is_absent(health: &Health) -> bool {
+    health.state != PeerState::Alive
 }

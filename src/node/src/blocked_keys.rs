@@ -13,21 +13,22 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_group::WaitingTime;
+use quorate_net::transport::{Lane, Transport};
 use quorate_util::random;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::AdminClient;
-use crate::admin_requests::AdminRequest;
 use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
 use crate::routing::Requests;
+use crate::rpc;
 use crate::storage::Storage;
 
-pub(crate) struct BlockedKeys {
+/// Makes clients wait until a key has an element to pop.
+pub struct BlockedKeys {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    admin: Arc<AdminClient>,
     /// The cancellation signal of each wait on behalf of another node.
     peer_waits: Mutex<BTreeMap<WaitId, Arc<Notify>>>,
 }
@@ -35,31 +36,41 @@ pub(crate) struct BlockedKeys {
 /// A client's node, and that node's number for one wait.
 type WaitId = (NodeId, u64);
 
+/// The request of the `BLOCKED_KEYS` RPC. The response is empty.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum WaitRequest {
+    /// Waits at the leader, for a limited time, until one of these stored keys has an element for a blocked
+    /// client. The durations are the times since the client blocked and since it last tried.
+    AwaitElements { group: GroupId, keys: Vec<Vec<u8>>, waited_ms: u64, tried_ms: u64, wait: WaitId },
+    /// Ends an `AwaitElements` whose client no longer waits.
+    CancelWait { group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId },
+}
+
 /// A wait at another node. Dropping it sends the cancellation, unless the wait has ended.
 struct RemoteWait {
-    admin: Arc<AdminClient>,
+    transport: Transport,
     leader: NodeId,
-    cancellation: Option<AdminRequest>,
+    cancellation: Option<WaitRequest>,
 }
 
 impl Drop for RemoteWait {
     fn drop(&mut self) {
         let (Some(request), Ok(runtime)) = (self.cancellation.take(), Handle::try_current()) else { return };
-        let (admin, leader) = (self.admin.clone(), self.leader);
+        let (transport, leader) = (self.transport.clone(), self.leader);
         // If the cancellation is lost, the wait ends after `REMOTE_BLOCK_MAX`.
-        runtime
-            .spawn(async move { admin.call_node::<()>(leader, &request, ADMIN_RPC_TIMEOUT).await.is_ok() });
+        runtime.spawn(async move { send(&transport, leader, &request, ADMIN_RPC_TIMEOUT).await });
     }
 }
 
 impl BlockedKeys {
-    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
-        Self { storage, requests, admin, peer_waits: Mutex::default() }
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>) -> Self {
+        Self { storage, requests, peer_waits: Mutex::default() }
     }
 
-    /// Waits until one of the keys probably has an element to pop. May wake spuriously, for example on a
-    /// leader change.
-    pub(crate) async fn await_elements(&self, keys: &[Key], time: WaitingTime) {
+    /// Waits until one of the keys probably has an element to pop. The client has been blocked since `since`
+    /// and last tried at `last_attempt`. Wakeups can be spurious, so the caller must retry in a loop.
+    pub async fn await_elements(&self, keys: &[Key], since: Instant, last_attempt: Instant) {
+        let time = WaitingTime { since, last_attempt };
         let mut groups: Vec<(GroupId, Vec<Key>)> = Vec::new();
         for key in keys {
             let Ok(group) = self.requests.group_of(key.slot()) else { return sleep(ROUTE_PAUSE).await };
@@ -83,13 +94,13 @@ impl BlockedKeys {
         let Some(leader) = self.requests.presumed_leader(group) else { return sleep(ROUTE_PAUSE).await };
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let wait = (self.storage.id, random::bits64());
-        let cancellation = Some(AdminRequest::CancelWait { group, keys: keys.clone(), wait });
-        let mut remote = RemoteWait { admin: self.admin.clone(), leader, cancellation };
-        let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
+        let cancellation = Some(WaitRequest::CancelWait { group, keys: keys.clone(), wait });
+        let mut remote = RemoteWait { transport: self.storage.transport.clone(), leader, cancellation };
+        let request = WaitRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
         let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
         let has_ended = tokio::select! {
             biased;
-            response = self.admin.call_node::<()>(leader, &request, within) => response.is_ok(),
+            has_ended = send(&self.storage.transport, leader, &request, within) => has_ended,
             // A paused leader cannot report the elements that are pushed at its successor.
             () = self.requests.await_failure(leader) => false,
         };
@@ -101,14 +112,18 @@ impl BlockedKeys {
         }
     }
 
+    /// Executes the request of another node.
+    pub(crate) async fn serve(&self, request: WaitRequest) {
+        match request {
+            WaitRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait } => {
+                self.await_for_peer(group, keys, [waited_ms, tried_ms], wait).await
+            }
+            WaitRequest::CancelWait { group, keys, wait } => self.cancel_for_peer(group, keys, wait).await,
+        }
+    }
+
     /// Waits on behalf of another node's client, for a limited time.
-    pub(crate) async fn await_for_peer(
-        &self,
-        group: GroupId,
-        keys: Vec<Vec<u8>>,
-        ago_ms: [u64; 2],
-        wait: WaitId,
-    ) {
+    async fn await_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, ago_ms: [u64; 2], wait: WaitId) {
         let Some(replica) = self.storage.replicas.get(group) else { return };
         let (keys, now) = (stored_keys(keys), Instant::now());
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
@@ -124,7 +139,7 @@ impl BlockedKeys {
     }
 
     /// Ends a wait on behalf of another node's client.
-    pub(crate) async fn cancel_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId) {
+    async fn cancel_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId) {
         let is_waiting = {
             let mut waits = self.peer_waits.lock();
             let is_waiting = waits.contains_key(&wait);
@@ -156,4 +171,9 @@ impl BlockedKeys {
 
 fn stored_keys(keys: Vec<Vec<u8>>) -> Vec<Key> {
     keys.into_iter().filter_map(|key| Key::from_stored(key.into()).ok()).collect()
+}
+
+/// Returns whether the leader has responded.
+async fn send(transport: &Transport, leader: NodeId, request: &WaitRequest, timeout: Duration) -> bool {
+    transport.call(leader, Lane::Control, rpc::BLOCKED_KEYS, rpc::json(request), timeout).await.is_ok()
 }

@@ -63,7 +63,13 @@ impl FillOptions {
     }
 }
 
-impl Node {
+/// The fill leases of a cluster, as seen through one node.
+#[derive(Clone, Copy)]
+pub struct FillLeases<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl FillLeases<'_> {
     /// Reads a key and tries to acquire its fill lease if it is missing or about to expire. Waits if the key
     /// is missing and another reader has the lease.
     pub async fn read_or_fill(
@@ -76,7 +82,7 @@ impl Node {
     }
 
     /// Like [`Self::read_or_fill`], and records `owner` in the lease.
-    pub(super) async fn read_or_fill_as(
+    pub(crate) async fn read_or_fill_as(
         &self,
         owner: &str,
         mut read: Read,
@@ -85,14 +91,14 @@ impl Node {
     ) -> Result<(ReadOk, FillLease)> {
         let (lease_key, mut watcher) = (read.key.fill_lease(), None);
         loop {
-            let found = self.read(read.clone(), deadline).await?;
+            let found = self.node.read(read.clone(), deadline).await?;
             if found.entry.as_ref().is_some_and(|entry| options.is_fresh(entry, found.time_ms)) {
                 return Ok((found, FillLease::NotNeeded));
             }
             // Retry linearizably, so that a stale replica cannot miss the same value again.
             (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
             let (free, current) =
-                self.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
+                self.node.locks().read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
                 if let Some(token) =
                     self.acquire_fill_lease(&read.key, owner, [&found, &free], options, deadline).await?
@@ -107,10 +113,11 @@ impl Node {
             if found.entry.is_some() || current.owner == UNCACHEABLE || Instant::now() >= options.wait_until {
                 return Ok((found, FillLease::Busy));
             }
+            let locks = self.node.locks();
             let is_abandoned = tokio::select! {
                 biased;
                 () = self.await_owner_down(&current.owner) => true,
-                () = self.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
+                () = locks.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
             };
             // A mismatch means that another reader has revoked the lease already.
             if is_abandoned
@@ -125,7 +132,7 @@ impl Node {
     /// Waits until the node that owns a lease is down. Never completes for the lease of a client.
     async fn await_owner_down(&self, owner: &str) {
         let Ok(node) = owner.parse::<NodeId>() else { return std::future::pending().await };
-        self.inner.requests.await_health(node, |health| health.state == PeerState::Down).await;
+        self.node.inner.requests.await_health(node, |health| health.state == PeerState::Down).await;
     }
 
     /// Acquires a free fill lease, provided that neither it nor the key has changed since they were read.
@@ -143,7 +150,7 @@ impl Node {
         let lock = LockAcquisition { key: lease_key.clone(), owner, ttl_ms, wait_until: options.wait_until };
         let token = free.version + 1;
         let watched = vec![(key.clone(), before.unchanged()), (lease_key, free.unchanged())];
-        let result = self.write(lock.acquire_command(watched, token)?, deadline).await;
+        let result = self.node.write(lock.acquire_command(watched, token)?, deadline).await;
         // If the outcome is unknown, the lease simply expires.
         let result = result.map_err(Error::without_outcome)?;
         match result.reply {
@@ -192,7 +199,8 @@ impl Node {
 
     /// Returns whether the origin recently forbade caching a key.
     pub(crate) async fn is_uncacheable(&self, key: &Key, deadline: Instant) -> Result<bool> {
-        let (_, lease) = self.read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
+        let (_, lease) =
+            self.node.locks().read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
@@ -212,7 +220,7 @@ impl Node {
         let both = vec![delete, Command::Set(Set { condition: Condition::None, ..marker })];
         match token {
             Some(token) => self.write_with_fill_lease(both, key, token, deadline).await,
-            None => self.write_atomically(Vec::new(), both, deadline).await,
+            None => self.node.locks().write_atomically(Vec::new(), both, deadline).await,
         }
     }
 
@@ -235,8 +243,11 @@ impl Node {
     ) -> Result<WriteOk> {
         let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
                       too long";
-        let written =
-            self.write_fenced(commands, &Fence { lock: key.fill_lease(), number: token }, deadline).await;
+        let written = self
+            .node
+            .locks()
+            .write_fenced(commands, &Fence { lock: key.fill_lease(), number: token }, deadline)
+            .await;
         let written = match written {
             Err(error) if error.kind == ErrorKind::VersionMismatch => {
                 return Err(Error { detail: detail.into(), ..error });

@@ -1,0 +1,195 @@
+//! Dispatches the requests of other nodes to the component of the data plane that handles them.
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_common::trace::RequestTrace;
+use quorate_group::{NeedsSnapshot, ReadIndexRequest, wire};
+use quorate_net::transport::{CallOrigin, Responder, Service};
+use tokio::task::coop::unconstrained;
+use tracing::{Instrument as _, Span};
+
+use crate::deadline::deadline_in;
+use crate::{Node, rpc};
+
+impl Node {
+    /// Handles a request that another node of this cluster has sent to the data plane.
+    ///
+    /// # Errors
+    /// If the service is unknown, or the request is malformed.
+    pub fn serve_peer(
+        &self,
+        from: CallOrigin,
+        service: Service,
+        body: Bytes,
+        responder: Responder,
+    ) -> Result<(), DecodeError> {
+        match service {
+            service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
+            rpc::WRITE => self.serve_write(from, body, responder)?,
+            rpc::LATCH => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
+                let holder = from.node;
+                // A release that overtook its request would leave the keys latched until the deadline.
+                spawn_in_order(async move { requests.serve_latch(holder, request, responder).await });
+            }
+            rpc::TXN_HEARTBEAT => {
+                self.inner.requests.txn_heartbeats.record(wire::decode(body, Decoder::value)?, from.node);
+                responder.send(Bytes::new());
+            }
+            rpc::READ => self.serve_read(from, body, responder)?,
+            rpc::FROZEN_VIEW => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
+                tokio::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
+            }
+            rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
+            rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
+            rpc::SCRIPT => self.serve_script(body, responder),
+            rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),
+            rpc::BROADCAST => responder.send(self.resp_bridge().receive_broadcast(from.node, body)?),
+            rpc::MIRROR_VIEW => {
+                let (view_id, start) = wire::decode(body, Decoder::value)?;
+                let requests = self.inner.requests.clone();
+                tokio::spawn(async move {
+                    let part = requests.start_transfer(view_id, start).await;
+                    responder.send(rpc::put_forwarded(&part, |out, part| put_bytes(out, part)));
+                });
+            }
+            rpc::BLOCKED_KEYS => {
+                let request = rpc::from_json(&body)?;
+                let node = self.clone();
+                tokio::spawn(async move {
+                    node.blocked_keys().serve(request).await;
+                    responder.send(Bytes::new());
+                });
+            }
+            other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),
+        }
+        Ok(())
+    }
+
+    fn serve_raft(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
+        let mut input = Decoder::new(body);
+        let group = input.u32()?;
+        let body = input.take(input.remaining())?;
+        match self.inner.storage.replicas.get(group) {
+            Some(replica) => replica.handle(service, body, responder),
+            None if self.inner.storage.replicas.repair_of(group).is_some() => {
+                self.inner.storage.receive_repair(group, service, body, responder)
+            }
+            None if self.inner.storage.replicas.why_kept_closed(group).is_some() => Ok(()),
+            // The group was just placed on this node and is not open yet. Drop the request; the leader
+            // retries.
+            None if matches!(service, wire::APPEND | wire::SNAPSHOT_BEGIN) => {
+                self.open_in_background(group);
+                Ok(())
+            }
+            // A voter that was cleared after a power loss must be able to vote if the leader fails before
+            // rebuilding it.
+            None if self.is_cleared_member(group) => {
+                self.open_in_background(group);
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn is_cleared_member(&self, group: GroupId) -> bool {
+        let metadata = self.inner.requests.metadata();
+        let is_member = metadata.is_some_and(|metadata| {
+            metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&self.inner.storage.id))
+        });
+        is_member && self.inner.storage.replicas.has_left(group).unwrap_or(false)
+    }
+
+    fn open_in_background(&self, group: GroupId) {
+        let storage = self.inner.storage.clone();
+        tokio::spawn(async move {
+            let unwanted = group >= quorate_base::limits::GROUPS_MAX || storage.cluster_id().is_none();
+            if unwanted || storage.replicas.is_stopping() {
+                return;
+            }
+            if let Err(error) = storage.replicas.open(group).await
+                && !error.is::<NeedsSnapshot>()
+            {
+                tracing::error!(group, "group not opened: {error:#}");
+            }
+        });
+    }
+
+    fn serve_write(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
+        let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
+        let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
+        let work = async move {
+            let outcome = requests.propose_local(group, batch, deadline_in(timeout_ms)).await;
+            responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
+        };
+        tokio::spawn(work.instrument(span));
+        Ok(())
+    }
+
+    fn serve_read(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
+        let (trace, read) = rpc::traced(body, rpc::read)?;
+        let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
+        let work = async move {
+            let outcome = requests.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
+            responder.send(requests.encode_for_peer(read, outcome).await);
+        };
+        tokio::spawn(work.instrument(span));
+        Ok(())
+    }
+
+    /// Runs a forwarded script. An empty response makes the sender run the script itself.
+    fn serve_script(&self, message: Bytes, responder: Responder) {
+        let Some(redis) = self.resp_bridge().redis() else { return responder.send(Bytes::new()) };
+        tokio::spawn(async move { responder.send(redis.run_script(message).await) });
+    }
+
+    fn serve_pubsub_query(&self, request: Bytes, responder: Responder) {
+        let Some(redis) = self.resp_bridge().redis() else { return responder.send(Bytes::new()) };
+        tokio::spawn(async move { responder.send(redis.handle_query(request).await) });
+    }
+
+    fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {
+        let requests = self.inner.requests.clone();
+        tokio::spawn(async move {
+            let read_indexes = requests.serve_read_indexes(groups).await;
+            responder.send(wire::encode(|out| put_value(out, &read_indexes)));
+        });
+    }
+}
+
+/// Runs `work` until it first waits, and spawns the rest. With several threads, tasks do not start in the order in
+/// which they were spawned.
+fn spawn_in_order(work: impl Future<Output = ()> + Send + 'static) {
+    let mut work = Box::pin(work);
+    // The caller may have exhausted its cooperative budget, which would suspend `work` before it has begun.
+    if unconstrained(work.as_mut()).now_or_never().is_none() {
+        tokio::spawn(work);
+    }
+}
+
+fn span_of(trace: Option<Bytes>, from: CallOrigin) -> Result<Span, DecodeError> {
+    trace.map_or(Ok(Span::none()), |trace| Ok(RequestTrace::received(trace, from.node)?.span().clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ordered_task_starts_at_once_and_continues_in_the_background() {
+        let (steps, mut seen) = mpsc::channel(2);
+        let (resume, resumed) = oneshot::channel();
+        spawn_in_order(async move {
+            steps.send(1).await.unwrap();
+            steps.send(resumed.await.unwrap()).await.unwrap();
+        });
+        assert_eq!(seen.try_recv(), Ok(1));
+        resume.send(2).unwrap();
+        assert_eq!(seen.recv().await, Some(2));
+    }
+}
