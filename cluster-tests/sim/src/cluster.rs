@@ -9,8 +9,8 @@ use std::path::Path;
 
 use quorate_checker::failover::ClientRequest;
 use quorate_checker::history::{Operation, Outcome};
+use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
-use quorate_node::ClusterNode;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 

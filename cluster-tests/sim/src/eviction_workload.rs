@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
-use quorate_node::{ClusterNode, Read};
+use quorate_node::Read;
 use quorate_state::command::{Command, Condition, Content, Expiry, Set};
 use quorate_state::map::ValuePart;
 use rand::Rng;

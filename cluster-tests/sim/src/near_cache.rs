@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_client::{Client, NearCache, NearCacheOptions, NearRead};
+use quorate_cluster::ClusterNode;
 use quorate_http::NodeInProcess;
-use quorate_node::ClusterNode;
 
 use crate::request::{OperationResult, is_read};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_cluster::ClusterNode;
+use quorate_cluster::simulation::{Parts, wal_options};
 use quorate_common::api_types::ReadyView;
-use quorate_node::ClusterNode;
-use quorate_node::simulation::{Parts, wal_options};
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{LogSteps, SharedLog};
 use tokio::runtime::Runtime;

@@ -13,9 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
+use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_node::{
-    ClusterNode, Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Read, lock_key,
+    Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Read, lock_key,
 };
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,

@@ -13,14 +13,14 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_client::{ApiRequest, Client, ClientError, encode};
+use quorate_cluster::backup_repository::{
+    BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
+    StoredBackup, save_observed,
+};
 use quorate_common::api_types::{ClusterView, NamespaceView};
 use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::BackupSchedule;
-use quorate_node::backup_repository::{
-    BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
-    StoredBackup, save_observed,
-};
 use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
 use quorate_util::clock::wall_ms;

@@ -104,7 +104,7 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
         disk_bytes: keys * payload * DISK_FACTOR + LOG_BYTES,
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
-        groups: quorate_node::groups_for(nodes as usize, args.replication_factor as usize) as u64,
+        groups: quorate_cluster::groups_for(nodes as usize, args.replication_factor as usize) as u64,
     }
 }
 

@@ -2,8 +2,8 @@
 
 use hyper::Method;
 use quorate_base::{GroupId, NodeId};
+use quorate_cluster::limits::GROUPS_ADDED_MAX;
 use quorate_common::api_types::GroupView;
-use quorate_node::limits::GROUPS_ADDED_MAX;
 use serde_json::json;
 
 use crate::api_client::CliRequest;

@@ -4,12 +4,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Verb};
-use quorate_node::{
-    ClusterNode, Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Read, ReadOk, lock_key,
-};
+use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Read, ReadOk, lock_key};
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! The HTTP JSON API and the web console.
 //!
-//! Pass a listener and a [`quorate_node::Starting`] to [`serve`]. The server reports the startup progress
+//! Pass a listener and a [`quorate_cluster::Starting`] to [`serve`]. The server reports the startup progress
 //! until the node has started, and then serves the whole API. [`openapi()`] returns the OpenAPI document, and
 //! [`ENDPOINTS`] lists the permission that each endpoint requires.
 //!
@@ -8,7 +8,7 @@
 //! panics, and bodies, headers and connections have named [`limits`]. A request that is rejected here never
 //! reached the node, so its outcome is `not_applied`.
 //!
-//! Handlers parse requests, call the [`quorate_node::ClusterNode`] and encode responses. They contain no cache logic
+//! Handlers parse requests, call the [`quorate_cluster::ClusterNode`] and encode responses. They contain no cache logic
 //! and know nothing of Raft.
 
 #![forbid(unsafe_code)]
@@ -41,21 +41,23 @@ use std::sync::Arc;
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::routing::{MethodRouter, delete, get, post, put};
-pub use listener::{ServedRoutes, serve, serve_with_grace_period};
-pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
-pub use openapi::openapi;
+use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_node::{ClusterNode, Starting};
-pub use response::{entry_json, write_exported};
-pub use value_encoding::json_value;
 
-#[cfg(feature = "simulation")]
-pub use self::simulation_client::NodeInProcess;
 use crate::handlers::{
     backup, batch, cluster, groups, health, invalidate, key_stats, kv, locks, logs, mirror, namespaces,
     operations, raw, redis, tokens, txn, watch,
 };
 use crate::problem::ApiError;
+
+pub use listener::{ServedRoutes, serve, serve_with_grace_period};
+pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
+pub use openapi::openapi;
+pub use response::{entry_json, write_exported};
+pub use value_encoding::json_value;
+
+#[cfg(feature = "simulation")]
+pub use self::simulation_client::NodeInProcess;
 
 /// Handler state while the node is starting.
 #[derive(Debug, Clone)]

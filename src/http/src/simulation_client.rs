@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
-use quorate_node::ClusterNode;
+use quorate_cluster::ClusterNode;
 use tower::ServiceExt as _;
 
 use crate::{AppState, router};

@@ -392,12 +392,12 @@ impl Node {
     }
 
     /// Returns the router, for requests to a specific group.
-    pub(crate) fn requests(&self) -> &Arc<Requests> {
+    pub fn requests(&self) -> &Arc<Requests> {
         &self.inner.requests
     }
 
     /// Returns the component that reads and writes the cluster metadata.
-    pub(crate) fn metadata_store(&self) -> &Arc<MetadataStore> {
+    pub fn metadata_store(&self) -> &Arc<MetadataStore> {
         &self.inner.metadata_store
     }
 

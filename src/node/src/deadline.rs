@@ -5,14 +5,17 @@ use std::time::Duration;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
-pub(crate) fn left(deadline: Instant) -> Duration {
+/// Returns the time until a deadline, or zero if it has passed.
+pub fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-pub(crate) fn millis_until(deadline: Instant) -> u64 {
+/// Returns the timeout in ms to send with a request that has this deadline.
+pub fn millis_until(deadline: Instant) -> u64 {
     left(deadline).as_millis() as u64
 }
 
-pub(crate) fn deadline_in(timeout_ms: u64) -> Instant {
+/// Returns the deadline of a request that has just arrived with this timeout. The timeout is capped.
+pub fn deadline_in(timeout_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
 }

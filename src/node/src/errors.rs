@@ -4,15 +4,16 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
 
 /// Marks an error as not applied, because it occurred before anything was written.
-pub(crate) fn nothing_written(error: Error) -> Error {
+pub fn nothing_written(error: Error) -> Error {
     Error { outcome: Some(Outcome::NotApplied), ..error }
 }
 
 /// Marks the outcome as unknown, because other parts of the request may have been applied.
-pub(crate) fn partly_applied(error: Error) -> Error {
+pub fn partly_applied(error: Error) -> Error {
     Error { outcome: Some(Outcome::Unknown), ..error }
 }
 
-pub(crate) fn conflict(detail: String) -> Error {
+/// Returns the error for a change that the cluster's current state does not allow.
+pub fn conflict(detail: String) -> Error {
     Error::not_applied(ErrorKind::Conflict, detail)
 }

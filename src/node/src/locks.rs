@@ -188,7 +188,7 @@ impl Locks<'_> {
     ///
     /// # Errors
     /// `version-mismatch` if a condition is not met.
-    pub(crate) async fn write_atomically(
+    pub async fn write_atomically(
         &self,
         watched: Vec<(Key, Condition)>,
         commands: Vec<Command>,
@@ -253,7 +253,8 @@ impl LockInfo {
         expires.map_or(until, |expires| expires.min(until))
     }
 
-    pub(crate) fn unchanged(&self, lock: &Key) -> Vec<(Key, Condition)> {
+    /// Returns the condition that the lock has not changed since it was read.
+    pub fn unchanged(&self, lock: &Key) -> Vec<(Key, Condition)> {
         vec![(lock.clone(), Condition::Version(self.version))]
     }
 }

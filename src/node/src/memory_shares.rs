@@ -20,7 +20,7 @@ use crate::metadata::ClusterMetadata;
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
 /// The data for computing each group's share of the cluster's memory.
-pub(crate) struct Shares<'a> {
+pub struct Shares<'a> {
     metadata: &'a ClusterMetadata,
     slots: BTreeMap<GroupId, u64>,
     /// For each node, the memory available for keys and the number of slots it stores.
@@ -29,7 +29,7 @@ pub(crate) struct Shares<'a> {
 
 impl<'a> Shares<'a> {
     /// Computes the memory shares. `memory_max` has each node's memory limit, where known.
-    pub(crate) fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
+    pub fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
         let mut slots: BTreeMap<GroupId, u64> = BTreeMap::new();
         for range in &metadata.slots {
             *slots.entry(range.group).or_default() += u64::from(range.last - range.first) + 1;
@@ -44,7 +44,7 @@ impl<'a> Shares<'a> {
     }
 
     /// Returns the quotas of this node's groups, adjusted to the memory that they use.
-    pub(crate) fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
+    pub fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
         let mut all: Vec<_> =
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
         let usage: Vec<_> =
@@ -127,7 +127,7 @@ mod tests {
     use quorate_common::namespace::EvictionPolicy;
 
     use super::*;
-    use crate::metadata::tests::bootstrap;
+    use crate::metadata::testing::bootstrap;
 
     #[test]
     fn group_quota_is_its_share_of_the_smallest_node() {

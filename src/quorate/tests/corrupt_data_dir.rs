@@ -1,8 +1,8 @@
 //! Startup with a corrupt or incomplete data directory.
 
+use quorate_cluster::ClusterNode;
+use quorate_cluster::recovery::lost_wal::{examine, set_aside};
 use quorate_common::config::Config;
-use quorate_node::ClusterNode;
-use quorate_node::recovery::lost_wal::{examine, set_aside};
 
 use crate::support::{eventually, fresh_config};
 

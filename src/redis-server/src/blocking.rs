@@ -13,12 +13,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::collections::block_timeout;
 use quorate_commands::commands::spec::{KeyPositions, Spec};
 use quorate_commands::errors;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::ClusterNode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 

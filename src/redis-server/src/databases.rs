@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{DataCommand, Permission, Spec};
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
-use quorate_node::ClusterNode;
 use quorate_state::command::Command;
 
 /// Checks a number that a command names, with the same error as for a number that was never assigned.

@@ -6,6 +6,7 @@
 
 use quorate_base::key::Key;
 use quorate_base::limits::SCAN_KEYS_MAX;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::commands::keys::type_of;
 use quorate_commands::commands::keyspace::{matching, random_key_reply, scan_reply};
@@ -15,7 +16,7 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{ClusterNode, Read, ReadOk, Scan, Scope};
+use quorate_node::{Read, ReadOk, Scan, Scope};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 //!
 //! Create one [`Resp`] for a node, and call [`Resp::serve`] for each Redis port; [`ListenerKind`] selects the
 //! standalone or the Redis Cluster behaviour. `quorate-commands` plans the data commands, and this crate
-//! executes the plans on the [`quorate_node::ClusterNode`]. It also implements the commands that depend on the
+//! executes the plans on the [`quorate_cluster::ClusterNode`]. It also implements the commands that depend on the
 //! connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
 //!
 //! Guarantees:
@@ -49,17 +49,18 @@ use std::sync::{Arc, Weak};
 
 use blocking::BlockedQueues;
 use client_registry::Clients;
-pub use command_info::changed_keys;
 use metrics::RespMetrics;
 use pubsub::Broker;
+use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
-use quorate_node::{ClusterNode, Starting};
 use quorate_util::random;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
-pub use session::ListenerKind;
 use tokio::time::Instant;
 use tracking::Tracker;
+
+pub use command_info::changed_keys;
+pub use session::ListenerKind;
 
 /// The RESP server of one node. Its listeners and clones share state and metrics.
 #[derive(Debug, Clone)]

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_base::slot::{Slot, slot_of};
+use quorate_cluster::{ClusterNode, ServedSlots, Topology};
 use quorate_commands::commands::spec::Spec;
 use quorate_commands::errors;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
-use quorate_node::{ClusterNode, ServedSlots, Topology};
 use tokio::time::Instant;
 
 use crate::limits::RESP_TOPOLOGY_TTL;

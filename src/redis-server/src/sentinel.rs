@@ -4,9 +4,9 @@
 //! positions, because some clients index the RESP2 array.
 
 use bytes::Bytes;
+use quorate_cluster::{SentinelNode, SentinelView};
 use quorate_commands::commands::args::syntax_error;
 use quorate_commands::protocol::Value;
-use quorate_node::{SentinelNode, SentinelView};
 
 use crate::RespShared;
 use crate::reply::quoted;

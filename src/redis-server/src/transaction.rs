@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::Property;
 use quorate_commands::errors;
 use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
@@ -24,7 +25,7 @@ use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{ClusterNode, Read, ReadOk, WriteOk};
+use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
 use quorate_util::random;

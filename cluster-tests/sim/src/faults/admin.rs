@@ -2,8 +2,8 @@
 //! migrations and node replacement.
 
 use quorate_base::slot::SLOTS;
+use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_common::api_types::OperationState;
-use quorate_node::{ClusterNode, GroupChange};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};

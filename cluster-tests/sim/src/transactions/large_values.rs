@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
-use quorate_node::ClusterNode;
+use quorate_cluster::ClusterNode;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use quorate_state::command::{
     Append, Command, Condition, Content, Copy, Delete, OnCollection, Rejection, Rename, Reply,

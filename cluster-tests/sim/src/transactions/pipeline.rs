@@ -2,9 +2,10 @@
 
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
+use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_node::{ClusterNode, Read, ReadOk, WriteOk};
+use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Reply, Txn};
 use tokio::time::Instant;
 

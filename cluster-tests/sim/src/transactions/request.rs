@@ -6,14 +6,16 @@ use bytes::Bytes;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
+use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, Result};
-use quorate_node::{ClusterNode, Latches, ReadOk, WriteOk};
+use quorate_node::{Latches, ReadOk, WriteOk};
 use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
 use super::large_values::LargeAction;
-use super::pipeline::{self, PipelineCommand};
+use super::pipeline;
+use super::pipeline::PipelineCommand;
 use crate::client::ApiPath;
 use crate::fast_path::execute_via;
 use crate::near_cache::NodeNearCache;

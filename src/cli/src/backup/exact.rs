@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::functions::owner_of;
-use quorate_node::backup_repository::BackupHead;
 use quorate_node::{LOCK_PREFIX, is_lock_value};
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::dump_libraries;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup};
 use quorate_common::config::units;
-use quorate_node::backup_repository::{DamagedBackup, StoredBackup};
 use quorate_util::clock::wall_ms;
 use time::{Date, Month};
 

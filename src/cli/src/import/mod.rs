@@ -26,7 +26,7 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 
 use quorate_client::parse_endpoint;
-use quorate_node::backup_repository::BackupStorage;
+use quorate_cluster::backup_repository::BackupStorage;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_url;
 use serde_json::json;

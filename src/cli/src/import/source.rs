@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
-use quorate_node::backup_repository::BackupStorage;
+use quorate_cluster::backup_repository::BackupStorage;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::RdbItem;
 use quorate_util::clock::wall_ms;

@@ -10,9 +10,9 @@ mod poison_removal;
 use std::path::PathBuf;
 
 use quorate_base::GroupId;
-use quorate_node::recovery::OfflineNode;
-use quorate_node::recovery::force_new_cluster::Survivor;
-use quorate_node::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
+use quorate_cluster::recovery::OfflineNode;
+use quorate_cluster::recovery::force_new_cluster::Survivor;
+use quorate_cluster::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
 use quorate_util::clock::wall_ms;
 use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
@@ -171,7 +171,7 @@ fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use quorate_node::recovery::lost_wal::LostLog;
+    use quorate_cluster::recovery::lost_wal::LostLog;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Finds and removes a command or a key that stops every replica. The procedure is in `docs/operations/runbook.md`.
 
 use quorate_base::GroupId;
-use quorate_node::recovery::OfflineNode;
+use quorate_cluster::recovery::OfflineNode;
 use quorate_state::command::Command;
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_cluster::Starting;
+use quorate_cluster::recovery::lost_wal::LostLog;
 use quorate_common::config::Config;
 use quorate_common::config::settings::LogFormat;
 use quorate_http::ServedRoutes;
 use quorate_net::tls::{ClientListener, Security};
-use quorate_node::Starting;
-use quorate_node::recovery::lost_wal::LostLog;
 use resp_listeners::RespListeners;
 use shutdown::{ClientListeners, ShutdownBudget};
 use tokio::net::TcpListener;
@@ -32,7 +32,8 @@ use tracing::{info, warn};
 use crate::config::Sources;
 use crate::error::{Exit, Failure, quote};
 use crate::limits::{BLOCKED_WORK_TIMEOUT, STARTUP_HOLD_MAX, TLS_FILES_INTERVAL};
-use crate::process_setup::{self, Signals};
+use crate::process_setup;
+use crate::process_setup::Signals;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {

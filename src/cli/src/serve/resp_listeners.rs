@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
-use quorate_node::{ClusterNode, Starting};
 use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use quorate_node::ClusterNode;
+use quorate_cluster::ClusterNode;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

@@ -3,8 +3,8 @@
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
-use quorate_node::ClusterNode;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -6,8 +6,8 @@ use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
+use quorate_cluster::GroupChange;
 use quorate_common::api_types::GroupView;
-use quorate_node::GroupChange;
 use serde::{Deserialize, Serialize};
 
 use super::operations::{AdminRequest, group, node_id};

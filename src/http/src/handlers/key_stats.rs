@@ -1,8 +1,8 @@
 //! `/v1/cluster/hot-keys` and `/v1/cluster/big-keys`: reports on the keys of all namespaces.
 
 use axum::extract::{Request, State};
+use quorate_cluster::limits::REPORTED_KEYS_MAX;
 use quorate_common::error::Result;
-use quorate_node::limits::REPORTED_KEYS_MAX;
 
 use super::operations::AdminRequest;
 use crate::AppState;

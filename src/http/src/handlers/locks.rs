@@ -6,9 +6,10 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
+use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::LOCK_OWNER_BYTES_MAX;
-use quorate_node::{ClusterNode, LockAcquisition, LockInfo, LockResult, lock_key};
+use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -7,9 +7,9 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use quorate_base::{GroupId, NodeId};
+use quorate_cluster::ClusterNode;
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::ClusterNode;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 

@@ -12,10 +12,10 @@ use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::admission::Ticket;
 use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
-use quorate_node::ClusterNode;
 use quorate_util::clock;
 
 use crate::AppState;

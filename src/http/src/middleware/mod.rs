@@ -15,10 +15,10 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
+use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
-use quorate_node::ClusterNode;
 use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};

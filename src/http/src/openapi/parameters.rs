@@ -1,7 +1,7 @@
 //! OpenAPI definitions of path, query and header parameters.
 
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_node::limits::REPORTED_KEYS_MAX;
+use quorate_cluster::limits::REPORTED_KEYS_MAX;
 use serde_json::{Map, Value, json};
 
 use crate::limits::SCAN_LIMIT_MAX;

@@ -295,7 +295,8 @@ fn unknown() -> Error {
     Error::not_applied(ErrorKind::UnknownNamespace, "no namespace has this name")
 }
 
-pub(crate) fn display_name(metadata: &ClusterMetadata, id: NamespaceId) -> String {
+/// Returns a namespace's name, or its database number if it has none.
+pub fn display_name(metadata: &ClusterMetadata, id: NamespaceId) -> String {
     metadata.namespace_name(id).map_or_else(|| id.to_string(), str::to_owned)
 }
 
@@ -316,7 +317,7 @@ mod tests {
     use quorate_common::namespace::EvictionPolicy;
 
     use super::*;
-    use crate::metadata::tests::bootstrap;
+    use crate::metadata::testing::bootstrap;
 
     #[test]
     fn ids_are_not_reused_and_invalid_names_are_rejected() {

@@ -40,7 +40,7 @@ pub(super) fn functions_key() -> Key {
 }
 
 /// Whether a metadata update needs to be written.
-pub(crate) enum MetadataChange<T> {
+pub enum MetadataChange<T> {
     /// Write the modified metadata and return this value.
     Write(T),
     /// Skip the write and return this value.
@@ -48,13 +48,14 @@ pub(crate) enum MetadataChange<T> {
 }
 
 impl<T> MetadataChange<T> {
-    pub(crate) fn write_if(is_changed: bool, value: T) -> Self {
+    /// Returns `Write` if the metadata has changed, and otherwise `Keep`.
+    pub fn write_if(is_changed: bool, value: T) -> Self {
         if is_changed { Self::Write(value) } else { Self::Keep(value) }
     }
 }
 
 /// The cluster metadata and the other keys of the meta group.
-pub(crate) struct MetadataStore {
+pub struct MetadataStore {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
 }
@@ -65,7 +66,7 @@ impl MetadataStore {
     }
 
     /// Reads the current metadata and its version, linearizably.
-    pub(crate) async fn read(&self) -> Result<(ClusterMetadata, u64)> {
+    pub async fn read(&self) -> Result<(ClusterMetadata, u64)> {
         let entry = self.read_entry(key()).await?;
         let entry =
             entry.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the cluster is being formed"))?;
@@ -91,7 +92,7 @@ impl MetadataStore {
     }
 
     /// Updates the metadata by compare-and-set, retrying from the latest version on conflict.
-    pub(crate) async fn update<T>(
+    pub async fn update<T>(
         &self,
         change: impl Fn(&mut ClusterMetadata) -> Result<MetadataChange<T>>,
     ) -> Result<T> {
@@ -112,7 +113,7 @@ impl MetadataStore {
     }
 
     /// Like [`Self::update`], for a change that cannot fail and is always written.
-    pub(crate) async fn modify(&self, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
+    pub async fn modify(&self, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
         self.update(move |metadata| {
             change(metadata);
             Ok(MetadataChange::Write(()))
@@ -120,7 +121,8 @@ impl MetadataStore {
         .await
     }
 
-    pub(crate) async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
+    /// Replaces the metadata. Returns `false` if the condition is not met.
+    pub async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
         self.write_entry(key(), to_json(metadata)?, condition).await
     }
 
@@ -158,7 +160,7 @@ impl MetadataStore {
 
     /// Background task that watches the local meta group replica and publishes each new version of the
     /// metadata. The stored token registry is passed to `on_tokens` whenever the replica changes.
-    pub(crate) async fn follow(self: Arc<Self>, on_tokens: impl Fn(Option<Lookup>)) {
+    pub async fn follow(self: Arc<Self>, on_tokens: impl Fn(Option<Lookup>)) {
         let mut seen = 0;
         loop {
             let Some(meta) = self.storage.replicas.get(META_GROUP) else {
@@ -184,27 +186,30 @@ impl MetadataStore {
         }
     }
 
-    pub(crate) fn check_group(&self, group: GroupId) -> Result<()> {
+    /// Fails with `unknown-group` unless the local copy of the metadata has this group.
+    pub fn check_group(&self, group: GroupId) -> Result<()> {
         let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 
     /// Reads the latest metadata before a change. A failure is reported as not applied.
-    pub(crate) async fn read_for_update(&self) -> Result<ClusterMetadata> {
+    pub async fn read_for_update(&self) -> Result<ClusterMetadata> {
         Ok(self.read().await.map_err(nothing_written)?.0)
     }
 
     /// Returns the local copy of the cluster metadata, which may be slightly stale.
-    pub(crate) fn get(&self) -> Option<Arc<ClusterMetadata>> {
+    pub fn get(&self) -> Option<Arc<ClusterMetadata>> {
         self.requests.metadata()
     }
 
-    pub(crate) fn subscribe(&self) -> MetadataReceiver {
+    /// Returns a receiver of each new local copy of the metadata.
+    pub fn subscribe(&self) -> MetadataReceiver {
         self.requests.metadata.subscribe()
     }
 }
 
-pub(crate) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
+/// Returns the metadata in a map of the meta group, or `None` if it has not been written yet.
+pub fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
     if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
 }
 
@@ -222,7 +227,8 @@ fn query_keys<const N: usize>(keys: [Key; N]) -> GroupQuery {
     GroupQuery::Keys(keys.map(|key| (key, ValuePart::Full)).into())
 }
 
-pub(crate) fn unknown_group(group: GroupId) -> Error {
+/// Returns the error for a request that names a group which is not a data group.
+pub fn unknown_group(group: GroupId) -> Error {
     let detail = match group {
         META_GROUP => "group 0 stores the cluster metadata: it cannot own slots or be removed".to_owned(),
         _ => format!("no group {group} in this cluster"),

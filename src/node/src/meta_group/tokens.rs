@@ -42,7 +42,8 @@ pub struct TokenRequest {
     pub operations_per_second: Option<u64>,
 }
 
-pub(crate) fn authenticator(config: &Config) -> anyhow::Result<Authenticator> {
+/// Returns an authenticator that knows the root token, or one that admits everyone if `--auth` is off.
+pub fn authenticator(config: &Config) -> anyhow::Result<Authenticator> {
     let file = config.root_token_file.as_ref().filter(|_| config.auth);
     let read = |file: &std::path::PathBuf| {
         root_token::read(file).with_context(|| format!("--root-token-file {}", file.display()))
@@ -69,7 +70,7 @@ impl Tokens {
     }
 
     /// Background task that periodically confirms the token registry with a linearizable read.
-    pub(crate) async fn confirm_tokens(self: Arc<Self>) {
+    pub async fn confirm_tokens(self: Arc<Self>) {
         let mut pause = TOKENS_RETRY;
         loop {
             match self.confirm_tokens_once().await {
@@ -157,7 +158,8 @@ impl Tokens {
         entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
     }
 
-    pub(crate) fn learn_tokens(&self, found: Option<Lookup>) {
+    /// Passes the token registry in the local replica of the meta group to the authenticator.
+    pub fn learn_tokens(&self, found: Option<Lookup>) {
         let Some(Lookup::Hit(entry)) = found else { return };
         if !self.authenticator.is_enabled() || self.authenticator.has_version(entry.version) {
             return;

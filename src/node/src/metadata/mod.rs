@@ -3,11 +3,12 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
-pub(crate) mod backup_schedule;
+pub mod backup_schedule;
 pub(crate) mod local_copy;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
@@ -26,29 +27,40 @@ use crate::metadata::backup_schedule::BackupSchedule;
 use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
-pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
+pub const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
 
-pub(crate) const META_GROUP: GroupId = 0;
+/// The group that stores the cluster metadata, and no keys of clients.
+pub const META_GROUP: GroupId = 0;
 
 /// The parameters that a cluster is bootstrapped with. Every initial node derives the same initial state
 /// from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BootstrapPlan {
-    pub(crate) cluster_id: String,
-    pub(crate) coordinator: NodeId,
-    pub(crate) initial_nodes: BTreeMap<NodeId, NodeRecord>,
-    pub(crate) groups: u32,
-    pub(crate) adds_groups: bool,
-    pub(crate) replication_factor: usize,
-    pub(crate) rebalances: bool,
+pub struct BootstrapPlan {
+    /// The random id of the new cluster.
+    pub cluster_id: String,
+    /// The node that made this plan.
+    pub coordinator: NodeId,
+    /// The nodes that form the cluster.
+    pub initial_nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The number of data groups.
+    pub groups: u32,
+    /// See [`ClusterMetadata::adds_groups`].
+    pub adds_groups: bool,
+    /// The number of voters that each data group should have.
+    pub replication_factor: usize,
+    /// See [`ClusterMetadata::rebalances`].
+    pub rebalances: bool,
 }
 
 /// One node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeRecord {
-    pub(crate) http: String,
-    pub(crate) peer: String,
-    pub(crate) zone: String,
+pub struct NodeRecord {
+    /// The advertised address of the HTTP API.
+    pub http: String,
+    /// The advertised address for other nodes.
+    pub peer: String,
+    /// The failure domain. Empty if none is configured.
+    pub zone: String,
     /// The address of the standalone RESP port. `None` if the node has none, or was added but has never
     /// started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,68 +71,76 @@ pub(crate) struct NodeRecord {
     pub(crate) resp_cluster: Option<String>,
     /// The id of the node's data directory, or `None` if the node was added but has never started. A node
     /// that returns with a different one has lost its votes and acknowledged entries, and is rejected.
-    pub(crate) store: Option<String>,
+    pub store: Option<String>,
 }
 
 /// The cluster's nodes, groups, slot table, namespaces and admin operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterMetadata {
-    pub(crate) cluster_id: String,
+pub struct ClusterMetadata {
+    /// The random id of the cluster.
+    pub cluster_id: String,
     /// The epoch of the slot table.
-    pub(crate) epoch: u64,
-    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
+    pub epoch: u64,
+    /// The nodes of the cluster.
+    pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The ids of removed nodes, which are never reused.
-    pub(crate) removed: BTreeSet<NodeId>,
-    pub(crate) drained: BTreeSet<NodeId>,
+    pub removed: BTreeSet<NodeId>,
+    /// The nodes from which the rebalancer moves all replicas.
+    pub drained: BTreeSet<NodeId>,
     /// The nodes that lost their data directory and have joined again under a new id. The rebalancer removes them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) replaced: BTreeSet<NodeId>,
+    pub replaced: BTreeSet<NodeId>,
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
-    pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    pub groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// Whether the rebalancer adds groups as the cluster grows. False once an operator has chosen their number.
     #[serde(default)]
-    pub(crate) adds_groups: bool,
-    pub(crate) replication_factor: usize,
+    pub adds_groups: bool,
+    /// The number of voters that each data group should have.
+    pub replication_factor: usize,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
-    pub(crate) rebalances: bool,
+    pub rebalances: bool,
     /// Whether automatic slot migration is suspended because an operator cancelled the last one. Otherwise it
     /// would restart immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) slot_migration_paused: bool,
-    pub(crate) slots: Vec<SlotRange>,
+    pub slot_migration_paused: bool,
+    /// The slot table, sorted by slot.
+    pub slots: Vec<SlotRange>,
     /// Each group's slot epoch when its slots were last recorded here. New groups have no entry.
-    pub(crate) slot_epochs: BTreeMap<GroupId, u64>,
+    pub slot_epochs: BTreeMap<GroupId, u64>,
     /// The ids of removed groups, which are never reused.
-    pub(crate) removed_groups: BTreeSet<GroupId>,
+    pub removed_groups: BTreeSet<GroupId>,
     /// Whether slot ownership must still be repaired after a forced recovery from quorum loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_lost_quorum: bool,
-    pub(crate) namespaces: BTreeMap<String, NamespaceId>,
+    pub has_lost_quorum: bool,
+    /// The ids of the namespaces that have a name.
+    pub namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any. A named namespace always has an entry.
-    pub(crate) settings: BTreeMap<NamespaceId, NamespaceSettings>,
+    pub settings: BTreeMap<NamespaceId, NamespaceSettings>,
     /// How many database numbers from [`NUMBERED_NAMESPACES`] up have been assigned. They are never reused.
-    pub(crate) namespaces_created: u16,
+    pub namespaces_created: u16,
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) backups: Option<BackupSchedule>,
+    pub backups: Option<BackupSchedule>,
     /// The node to which Sentinel clients are directed. `None` until a node has a standalone RESP port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sentinel_master: Option<NodeId>,
+    pub sentinel_master: Option<NodeId>,
     /// The number of times that `sentinel_master` has changed.
     #[serde(default)]
-    pub(crate) sentinel_epoch: u64,
+    pub sentinel_epoch: u64,
     /// Recent admin operations, newest first.
-    pub(crate) operations: Vec<Operation>,
+    pub operations: Vec<Operation>,
 }
 
 impl NodeRecord {
-    pub(crate) fn new(spec: NodeSpec, store: Option<String>) -> Self {
+    /// Returns the record of a node with these addresses and this data directory id.
+    pub fn new(spec: NodeSpec, store: Option<String>) -> Self {
         let NodeSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
         Self { http, peer, zone, resp, resp_cluster, store }
     }
 
-    pub(crate) fn spec(&self, id: NodeId) -> NodeSpec {
+    /// Returns the addresses and the zone of the node with this id.
+    pub fn spec(&self, id: NodeId) -> NodeSpec {
         let Self { http, peer, zone, resp, resp_cluster, .. } = self.clone();
         NodeSpec { id, http, peer, zone, resp, resp_cluster }
     }
@@ -128,7 +148,7 @@ impl NodeRecord {
 
 impl BootstrapPlan {
     /// Returns the initial voters of every group, including the meta group, with the preferred leader first.
-    pub(crate) fn placement(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
+    pub fn placement(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let nodes: Vec<NodeId> = self.initial_nodes.keys().copied().collect();
         let data = (1..=self.groups).map(|group| {
             let first = (group as usize - 1) % nodes.len();
@@ -139,7 +159,8 @@ impl BootstrapPlan {
         data.chain([(META_GROUP, meta)]).collect()
     }
 
-    pub(crate) fn initial_metadata(&self) -> ClusterMetadata {
+    /// Returns the metadata with which the cluster begins.
+    pub fn initial_metadata(&self) -> ClusterMetadata {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
         let cache_defaults =
@@ -178,14 +199,17 @@ impl BootstrapPlan {
 
 /// Why a node may not join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum JoinRejection {
+pub enum JoinRejection {
     #[error(
         "node id {0} is registered with another disk: a wiped node has lost its votes, so it must rejoin \
          under an id that was never used (remove the old one with `quorate node remove {0}`)"
     )]
+    /// The id is registered with another data directory.
     OtherDisk(NodeId),
+    /// The id belonged to a node that was removed.
     #[error("node id {0} was removed from this cluster; ids are never used again, so choose a new one")]
     Removed(NodeId),
+    /// The cluster has the maximum number of nodes.
     #[error("the cluster already has the maximum number of nodes")]
     Full,
 }
@@ -212,7 +236,8 @@ impl ClusterMetadata {
         self.namespaces.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
     }
 
-    pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
+    /// Returns a namespace's eviction policy, or else that of the default namespace.
+    pub fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
         self.setting_of(namespace, |settings| settings.eviction).unwrap_or_default()
     }
 
@@ -222,7 +247,7 @@ impl ClusterMetadata {
     }
 
     /// Returns whether any namespace acknowledges writes before they are synced to disk.
-    pub(crate) fn defers_syncs(&self) -> bool {
+    pub fn defers_syncs(&self) -> bool {
         self.settings.keys().any(|namespace| self.replication_of(*namespace) != ReplicationMode::Sync)
     }
 
@@ -245,17 +270,19 @@ impl ClusterMetadata {
         self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn ttl_policies(&self) -> TtlPolicies {
+    /// Returns the TTL policy of each namespace that has one.
+    pub fn ttl_policies(&self) -> TtlPolicies {
         let own = |(id, settings): (&NamespaceId, &NamespaceSettings)| Some((*id, settings.ttl_policy()?));
         self.settings.iter().filter_map(own).collect()
     }
 
     /// Returns the per-node rate limit, in operations per second, of each namespace that has one.
-    pub(crate) fn rates(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
+    pub fn rates(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         self.settings.iter().filter_map(|(id, settings)| Some((*id, settings.operations_per_second?)))
     }
 
-    pub(crate) fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), JoinRejection> {
+    /// Checks whether a node with this id and data directory may join.
+    pub fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), JoinRejection> {
         if self.removed.contains(&node) {
             return Err(JoinRejection::Removed(node));
         }
@@ -267,7 +294,7 @@ impl ClusterMetadata {
     }
 
     /// Adds a node, or updates its addresses.
-    pub(crate) fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
+    pub fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
         let old = self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
@@ -279,7 +306,7 @@ impl ClusterMetadata {
     }
 
     /// Drains the other nodes that have the peer address of `successor`, and marks them for removal.
-    pub(crate) fn replace_predecessors(&mut self, successor: &NodeSpec) {
+    pub fn replace_predecessors(&mut self, successor: &NodeSpec) {
         // A delayed join request of a predecessor must not drain the node that runs now.
         if self.replaced.contains(&successor.id) {
             return;
@@ -294,7 +321,7 @@ impl ClusterMetadata {
 
     /// Removes a node permanently. Returns `false` and changes nothing while the node is being added to a
     /// group, since it would remain in that group.
-    pub(crate) fn remove_node(&mut self, node: NodeId) -> bool {
+    pub fn remove_node(&mut self, node: NodeId) -> bool {
         let is_added = self.has_running(&["add-voter", "add-learner"], node);
         if !is_added {
             self.nodes.remove(&node);
@@ -306,17 +333,17 @@ impl ClusterMetadata {
     }
 
     /// Returns whether a node may receive replicas: it is in the cluster and is not being removed.
-    pub(crate) fn may_join_groups(&self, node: NodeId) -> bool {
+    pub fn may_join_groups(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
     }
 
     /// Returns the advertised address of a node's standalone RESP port.
-    pub(crate) fn resp_address(&self, node: NodeId) -> Option<&str> {
+    pub fn resp_address(&self, node: NodeId) -> Option<&str> {
         self.nodes.get(&node)?.resp.as_deref()
     }
 
     /// Returns whether a node has a standalone RESP port, and is neither drained nor being removed.
-    pub(crate) fn may_be_sentinel_master(&self, node: NodeId) -> bool {
+    pub fn may_be_sentinel_master(&self, node: NodeId) -> bool {
         self.resp_address(node).is_some() && self.may_join_groups(node) && !self.drained.contains(&node)
     }
 
@@ -325,33 +352,30 @@ impl ClusterMetadata {
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
     }
 
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Operation> {
+    /// Returns the admin operations that have not finished.
+    pub fn running(&self) -> impl Iterator<Item = &Operation> {
         self.operations.iter().filter(|operation| operation.state == OperationState::Running)
     }
 
-    pub(crate) fn table(&self) -> SlotTable {
+    /// Returns the slot table.
+    pub fn table(&self) -> SlotTable {
         SlotTable::from_ranges(self.slots.iter().copied()).unwrap_or_default()
     }
 
     /// Returns the slot table in which all eligible groups have equal shares.
-    pub(crate) fn balanced_table(&self) -> SlotTable {
+    pub fn balanced_table(&self) -> SlotTable {
         self.table().balanced_among(&self.groups_with_slots())
     }
 
     /// Returns the target of a migration that the rebalancer started. Pausing the rebalancer stops it.
-    pub(crate) fn rebalancing_target(&self) -> SlotTable {
+    pub fn rebalancing_target(&self) -> SlotTable {
         if self.rebalances { self.balanced_table() } else { self.table() }
     }
 
     /// Records a slot migration. `groups` and `epochs` are the source and the destination, and their slot
     /// epochs afterwards. Returns `false` and changes nothing if a newer epoch is already recorded for
     /// either.
-    pub(crate) fn record_migration(
-        &mut self,
-        groups: [GroupId; 2],
-        epochs: [u64; 2],
-        slots: &SlotSet,
-    ) -> bool {
+    pub fn record_migration(&mut self, groups: [GroupId; 2], epochs: [u64; 2], slots: &SlotSet) -> bool {
         let is_new =
             |(group, epoch): (GroupId, u64)| self.slot_epochs.get(&group).is_none_or(|known| *known <= epoch);
         let are_new = groups.into_iter().zip(epochs).all(is_new);
@@ -363,7 +387,7 @@ impl ClusterMetadata {
     }
 
     /// Records the slots that a group has just reported owning. Returns whether anything changed.
-    pub(crate) fn record_owned_slots(&mut self, group: GroupId, epoch: u64, slots: &SlotSet) -> bool {
+    pub fn record_owned_slots(&mut self, group: GroupId, epoch: u64, slots: &SlotSet) -> bool {
         if epoch == AssignSlots::LAST {
             self.forget_group(group);
             return true;
@@ -378,14 +402,14 @@ impl ClusterMetadata {
     }
 
     /// Removes a group from the metadata, after it has been closed to new slots.
-    pub(crate) fn forget_group(&mut self, group: GroupId) {
+    pub fn forget_group(&mut self, group: GroupId) {
         self.groups.remove(&group);
         self.slot_epochs.remove(&group);
         self.removed_groups.insert(group);
     }
 
     /// Returns the groups eligible to own slots. A new group is eligible only once it has all its replicas.
-    pub(crate) fn groups_with_slots(&self) -> BTreeSet<GroupId> {
+    pub fn groups_with_slots(&self) -> BTreeSet<GroupId> {
         let nodes = self.nodes.keys().filter(|node| !self.drained.contains(node)).count();
         let (table, replicas) = (self.table(), self.replication_factor.min(nodes));
         let may_have = |(group, nodes): &(&GroupId, &BTreeSet<_>)| {
@@ -402,12 +426,13 @@ impl ClusterMetadata {
         }
     }
 
-    pub(crate) fn next_group_id(&self) -> GroupId {
+    /// Returns the id for a new group, which no group has had before.
+    pub fn next_group_id(&self) -> GroupId {
         self.groups.keys().chain(&self.removed_groups).max().map_or(1, |last| last + 1)
     }
 
     /// Adds a group with `node` as its first voter. Returns its id, or `None` if the group limit is reached.
-    pub(crate) fn add_group(&mut self, node: NodeId) -> Option<GroupId> {
+    pub fn add_group(&mut self, node: NodeId) -> Option<GroupId> {
         let group = self.next_group_id();
         let is_allowed = group < GROUPS_MAX;
         is_allowed.then(|| self.groups.insert(group, BTreeSet::from([node])));
@@ -415,7 +440,7 @@ impl ClusterMetadata {
     }
 
     /// Records a new slot migration. Returns `false` and changes nothing if one is running.
-    pub(crate) fn begin_migration(&mut self, operation: &Operation) -> bool {
+    pub fn begin_migration(&mut self, operation: &Operation) -> bool {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
         if is_free {
             // A manually started migration lifts the suspension caused by an earlier cancellation.
@@ -431,7 +456,7 @@ impl ClusterMetadata {
 
     /// Makes `node` the only node, under a new cluster id. Groups that it has no replica of are replaced by
     /// new, empty groups. Returns the ids of the lost groups.
-    pub(crate) fn force_single_node(
+    pub fn force_single_node(
         &mut self,
         node: NodeId,
         cluster_id: &str,
@@ -460,17 +485,19 @@ impl ClusterMetadata {
         lost
     }
 
-    pub(crate) fn is_running(&self, id: &str) -> bool {
+    /// Returns whether the admin operation with this id is recorded and has not finished.
+    pub fn is_running(&self, id: &str) -> bool {
         self.running().any(|known| known.id == id)
     }
 
-    pub(crate) fn group_of(&self, slot: u16) -> Option<GroupId> {
+    /// Returns the group that owns a slot.
+    pub fn group_of(&self, slot: u16) -> Option<GroupId> {
         let at = self.slots.partition_point(|range| range.last < slot);
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
     /// Records an admin operation. If the history is full, the oldest finished one is dropped.
-    pub(crate) fn record(&mut self, operation: Operation) {
+    pub fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,
             None => self.operations.insert(0, operation),
@@ -483,7 +510,7 @@ impl ClusterMetadata {
     }
 
     /// Marks abandoned operations as failed. Returns whether any of them was still running.
-    pub(crate) fn fail_abandoned(&mut self, ids: &[String]) -> bool {
+    pub fn fail_abandoned(&mut self, ids: &[String]) -> bool {
         let abandoned = |operation: &&mut Operation| {
             operation.state == OperationState::Running && ids.contains(&operation.id)
         };
@@ -498,12 +525,8 @@ impl ClusterMetadata {
     }
 }
 
-pub(crate) fn new_operation(
-    by: NodeId,
-    kind: &str,
-    group: Option<GroupId>,
-    node: Option<NodeId>,
-) -> Operation {
+/// Returns the record of an admin operation that node `by` starts now.
+pub fn new_operation(by: NodeId, kind: &str, group: Option<GroupId>, node: Option<NodeId>) -> Operation {
     let now_ms = wall_ms();
     Operation {
         id: random_id(),
@@ -522,36 +545,15 @@ pub(crate) fn new_operation(
     }
 }
 
-pub(crate) fn random_id() -> String {
+/// Returns 128 random bits in hexadecimal.
+pub fn random_id() -> String {
     format!("{:032x}", random::bits128())
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
+    use super::testing::bootstrap;
     use super::*;
-
-    pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
-        let record = |id: u64| {
-            let address = format!("127.0.0.1:{}", 7000 + id);
-            NodeRecord {
-                http: address.clone(),
-                peer: address,
-                zone: String::new(),
-                resp: None,
-                resp_cluster: None,
-                store: Some(format!("disk-{id}")),
-            }
-        };
-        BootstrapPlan {
-            cluster_id: "c".into(),
-            coordinator: 1,
-            initial_nodes: (1..=nodes).map(|id| (id, record(id))).collect(),
-            groups,
-            adds_groups: true,
-            replication_factor: 3,
-            rebalances: true,
-        }
-    }
 
     #[test]
     fn running_node_is_not_replaced_after_a_late_join_or_a_reused_address() {

@@ -54,7 +54,7 @@ impl Default for ProtocolTable {
 
 /// The counters and durations of all operations.
 #[derive(Debug, Default)]
-pub(crate) struct OperationMetrics {
+pub struct OperationMetrics {
     tables: PerThread<[ProtocolTable; PROTOCOLS.len()]>,
     latency: [[RequestHistogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
@@ -120,7 +120,7 @@ impl OperationMetrics {
     }
 
     /// Returns the operation counts by protocol, the failure counts, and the call latencies.
-    pub(crate) fn sums(&self) -> PeriodView {
+    pub fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.total(protocol as usize).sums());
         let mut latency = vec![0; REQUEST_BUCKETS_US.len() + 1];
         for histogram in self.latency.as_flattened() {
@@ -191,7 +191,7 @@ impl ProtocolTable {
 
 /// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
 #[derive(Debug, Default)]
-pub(crate) struct Lookups {
+pub struct Lookups {
     hits: ShardedCounter,
     misses: ShardedCounter,
 }
@@ -210,7 +210,7 @@ impl Lookups {
     }
 
     /// Returns how many look-ups found a key, and how many did not.
-    pub(crate) fn counts(&self) -> [u64; 2] {
+    pub fn counts(&self) -> [u64; 2] {
         [self.hits.total(), self.misses.total()]
     }
 

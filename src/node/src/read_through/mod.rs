@@ -129,7 +129,7 @@ impl ReadThrough<'_> {
     }
 
     /// Enables or disables read-through, after the cluster metadata has changed.
-    pub(crate) fn configure(&self, metadata: &ClusterMetadata) {
+    pub fn configure(&self, metadata: &ClusterMetadata) {
         let is_enabled = metadata.settings.values().any(|settings| settings.loader.is_some());
         self.loaders.is_enabled.store(is_enabled, Relaxed);
     }

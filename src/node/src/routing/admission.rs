@@ -30,7 +30,7 @@ const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-ma
 
 /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
 #[derive(Debug, Default)]
-pub(crate) struct FullPeers(Mutex<BTreeSet<NodeId>>);
+pub struct FullPeers(Mutex<BTreeSet<NodeId>>);
 
 impl FullPeers {
     /// Counts the `voters` whose disks are not known to be full.
@@ -38,7 +38,7 @@ impl FullPeers {
         voters.difference(&self.0.lock()).count()
     }
 
-    pub(crate) fn learn(&self, full: BTreeSet<NodeId>) {
+    pub fn learn(&self, full: BTreeSet<NodeId>) {
         *self.0.lock() = full;
     }
 }
@@ -151,7 +151,8 @@ impl Requests {
         Ok(())
     }
 
-    pub(crate) fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {
+    /// Fails with `disk-full` unless a majority of the group's voters has free disk space.
+    pub fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {
         if self.full_peers.0.lock().is_empty() {
             return Ok(());
         }
@@ -173,7 +174,7 @@ impl Requests {
 
     /// Returns whether the other voters with free disk space form a majority, so that a leadership transfer
     /// would let writes resume.
-    pub(crate) fn others_have_free_space(&self, replica: &Group) -> bool {
+    pub fn others_have_free_space(&self, replica: &Group) -> bool {
         let voters = replica.status().voters();
         let others = voters.iter().copied().filter(|&node| node != self.id).collect();
         is_majority(self.full_peers.with_free_space(&others), &voters)

@@ -39,7 +39,7 @@ pub(crate) struct FetchStart {
 type Opened = Option<(Entry, bool)>;
 
 /// A collection that was fetched from another node, which keeps its clone until this is dropped.
-pub(crate) struct Fetched {
+pub struct Fetched {
     view: ViewReader,
     value: Value,
     charge: MemoryCharge,
@@ -87,7 +87,7 @@ impl Requests {
     }
 
     /// See [`Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only changes.
-    pub(crate) async fn fetch_collection(
+    pub async fn fetch_collection(
         &self,
         key: &Key,
         version: u64,

@@ -24,7 +24,8 @@ pub(super) struct LeaderCache {
 }
 
 impl Requests {
-    pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
+    /// Returns the cached leader of a group.
+    pub fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         self.leaders.all.read().get(&group).copied()
     }
 
@@ -41,7 +42,8 @@ impl Requests {
         Some((leader, http))
     }
 
-    pub(crate) fn cache_leader(&self, group: GroupId, leader: Option<NodeId>) {
+    /// Sets or clears the cached leader of a group.
+    pub fn cache_leader(&self, group: GroupId, leader: Option<NodeId>) {
         let mut all = self.leaders.all.write();
         match leader {
             Some(leader) => drop(all.insert(group, leader)),
@@ -49,13 +51,14 @@ impl Requests {
         }
     }
 
-    pub(crate) fn living_leader(&self, group: GroupId) -> Option<NodeId> {
+    /// Returns the cached leader of a group, unless it is unresponsive.
+    pub fn living_leader(&self, group: GroupId) -> Option<NodeId> {
         self.known_leader(group).filter(|&leader| !self.is_unresponsive(leader))
     }
 
     /// Returns the probable leader: this node, the cached leader, or the one that the local replica follows.
     /// Unresponsive nodes are skipped, since the group may be about to elect another.
-    pub(crate) fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
+    pub fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
         let own = self.storage.replicas.get(group);
         if own.as_ref().is_some_and(|replica| replica.leads()) {
             return Some(self.id);
@@ -67,7 +70,7 @@ impl Requests {
 
     /// Returns whether a node is down, or has been silent for so long that requests should wait instead of
     /// going to it.
-    pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
+    pub fn is_unresponsive(&self, node: NodeId) -> bool {
         self.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
@@ -97,11 +100,13 @@ impl Requests {
         call_unless_failed(&self.transport, node, service, body, timeout).await
     }
 
-    pub(crate) fn request_leader_refresh(&self) {
+    /// Wakes the task that polls the other nodes for the groups that they lead.
+    pub fn request_leader_refresh(&self) {
         self.leaders.refresh.notify_one();
     }
 
-    pub(crate) async fn leader_refresh_requested(&self) {
+    /// Waits for a call of [`Self::request_leader_refresh`].
+    pub async fn leader_refresh_requested(&self) {
         self.leaders.refresh.notified().await;
     }
 }

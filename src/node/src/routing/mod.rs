@@ -19,7 +19,7 @@ mod read_pipeline;
 pub(crate) mod router;
 pub(crate) mod staging;
 mod stale_read;
-pub(crate) mod view_reader;
+pub mod view_reader;
 mod write;
 
 use std::collections::BTreeMap;
@@ -56,11 +56,13 @@ pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
 pub use read_fast_path::ConfirmedReads;
 
 /// The state that is needed to route requests.
-pub(crate) struct Requests {
+pub struct Requests {
     id: NodeId,
-    pub(crate) config: Arc<Config>,
+    /// The configuration of this node.
+    pub config: Arc<Config>,
     transport: Transport,
-    pub(crate) storage: Arc<Storage>,
+    /// The replicas of this node.
+    pub storage: Arc<Storage>,
     pub(crate) metadata: LocalMetadata,
     forwarder: Forwarder,
     read_indexes: Arc<ReadIndexClient>,
@@ -74,12 +76,16 @@ pub(crate) struct Requests {
     /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
-    pub(crate) full_peers: FullPeers,
+    /// The peers whose disks are full.
+    pub full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
-    pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
-    pub(crate) rates: RateLimiter<NamespaceId>,
-    pub(crate) lookups: Lookups,
-    pub(crate) operations: OperationMetrics,
+    pub memory_max: Mutex<BTreeMap<NodeId, u64>>,
+    /// The rate limits of the namespaces.
+    pub rates: RateLimiter<NamespaceId>,
+    /// The counts of keyspace hits and misses.
+    pub lookups: Lookups,
+    /// The counts and latencies of reads and writes.
+    pub operations: OperationMetrics,
 }
 
 impl Requests {
@@ -131,7 +137,8 @@ impl Requests {
         Ok(())
     }
 
-    pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+    /// Returns the local copy of the cluster metadata, or `None` before the first one arrives.
+    pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.metadata.get()
     }
 
@@ -147,7 +154,8 @@ impl Requests {
         self.metadata.with(|metadata| metadata.settings.get(&namespace)?.compress_min_bytes).flatten()
     }
 
-    pub(crate) fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
+    /// Like [`Self::metadata`], but fails with `not-ready` if there is none.
+    pub fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.metadata().ok_or_else(|| self.no_metadata())
     }
 
@@ -155,7 +163,8 @@ impl Requests {
         Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
     }
 
-    pub(crate) fn group_of(&self, slot: Slot) -> Result<GroupId> {
+    /// Returns the group that owns a slot according to the local slot table, or fails with `not-ready`.
+    pub fn group_of(&self, slot: Slot) -> Result<GroupId> {
         self.metadata.with(|metadata| owner_of(metadata, slot)).ok_or_else(|| self.no_metadata())?
     }
 }

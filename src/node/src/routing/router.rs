@@ -34,7 +34,7 @@ use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
 use crate::txn::contention_timeout;
 
 /// The result of one attempt to execute a request.
-pub(crate) enum Attempt<T> {
+pub enum Attempt<T> {
     /// The request was executed or failed permanently.
     Finished(Result<T>),
     /// The request was not proposed because the node is not the leader. Contains its leader hint.
@@ -63,11 +63,7 @@ impl Requests {
 
     /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
     /// any replica.
-    pub(crate) async fn read_group(
-        &self,
-        read: GroupRead<impl ToRead>,
-        deadline: Instant,
-    ) -> Result<GroupResponse> {
+    pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
         if read.consistency == Consistency::Local
@@ -176,7 +172,7 @@ impl Requests {
     /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the attempt ends
     /// with an unknown outcome as soon as another leader is known. Without a local replica, this node only learns of
     /// one by trying the other replicas, so the attempt also ends when the node fails.
-    pub(crate) async fn try_write(
+    pub async fn try_write(
         &self,
         node: NodeId,
         group: GroupId,

@@ -23,9 +23,9 @@ use crate::txn::resolver::DecidedTxn;
 /// A value that is being staged in a group. Keep it until the command that names it has finished: dropping it
 /// removes the value from the group, unless it was written.
 #[derive(Debug)]
-pub(crate) struct Staged {
+pub struct Staged {
     /// The ID for `Content::Staged` and `StageStart::ChangesToStaged`.
-    pub(crate) id: TxnId,
+    pub id: TxnId,
     group: GroupId,
     start: StageStart,
     /// The number of chunks that the group has.
@@ -39,7 +39,7 @@ impl Staged {
         self.group
     }
 
-    pub(crate) fn chunks(&self) -> u64 {
+    pub fn chunks(&self) -> u64 {
         self.chunks
     }
 
@@ -66,7 +66,7 @@ impl Drop for Staged {
 
 impl Requests {
     /// Stages all chunks of `writer`, which are encoded off the event loop. Progress extends `deadline`.
-    pub(crate) async fn stage(
+    pub async fn stage(
         &self,
         group: GroupId,
         start: StageStart,

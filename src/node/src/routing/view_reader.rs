@@ -30,12 +30,12 @@ pub(crate) enum ViewRequest {
 }
 
 /// The reader of a view. Dropping it releases the view.
-pub(crate) struct ViewReader {
+pub struct ViewReader {
     storage: Arc<Storage>,
     pub(crate) node: NodeId,
     pub(crate) id: u64,
     /// Whether the pieces travel on the bulk lane, where they delay no other request.
-    pub(crate) is_bulk: bool,
+    pub is_bulk: bool,
 }
 
 impl Drop for ViewReader {
@@ -57,7 +57,7 @@ impl Drop for ViewReader {
 
 impl Requests {
     /// Returns the reader of a view that exists, or is about to.
-    pub(crate) fn view_reader(&self, node: NodeId, id: u64) -> ViewReader {
+    pub fn view_reader(&self, node: NodeId, id: u64) -> ViewReader {
         ViewReader { storage: self.storage.clone(), node, id, is_bulk: false }
     }
 
@@ -65,7 +65,7 @@ impl Requests {
     ///
     /// # Errors
     /// If the view was dropped, or its node is unreachable.
-    pub(crate) async fn read_view(&self, reader: &ViewReader, cursor: &impl Serialize) -> Result<Bytes> {
+    pub async fn read_view(&self, reader: &ViewReader, cursor: &impl Serialize) -> Result<Bytes> {
         let mut encoded = Vec::new();
         put_value(&mut encoded, cursor);
         match self.call_view(reader, ViewRequest::Piece(encoded)).await {
@@ -125,7 +125,7 @@ impl Requests {
 }
 
 /// Returns the error for a cursor or a piece that does not decode.
-pub(crate) fn malformed_piece(error: DecodeError) -> Error {
+pub fn malformed_piece(error: DecodeError) -> Error {
     Error::of_read(
         ErrorKind::Internal,
         format!("internal error: a piece of a large value is malformed: {error}"),

@@ -1,6 +1,8 @@
 //! RPC messages between nodes, other than Raft's, and their encodings.
 
 mod read;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value};
@@ -12,26 +14,30 @@ use quorate_net::transport::Service;
 use quorate_state::command::{proposals, put_proposals};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
+pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
-pub(crate) const PROBE: Service = 16;
+pub const PROBE: Service = 16;
 /// Bootstrap phase one: requests a fresh node's promise to bootstrap with the sender. JSON.
-pub(crate) const BOOTSTRAP_PREPARE: Service = 17;
+pub const BOOTSTRAP_PREPARE: Service = 17;
 /// Bootstrap phase two: announces the committed bootstrap plan. JSON.
-pub(crate) const BOOTSTRAP_COMMIT: Service = 18;
-pub(crate) const JOIN: Service = 19;
+pub const BOOTSTRAP_COMMIT: Service = 18;
+/// A fresh node requests to join an existing cluster. JSON.
+pub const JOIN: Service = 19;
 /// Queries the RESP server of a node about its subscribers.
 pub(crate) const PUBSUB_QUERY: Service = 23;
 /// Acquires or releases a latch at the leader of a group.
 pub(crate) const LATCH: Service = 20;
 /// Reports that the sender is still coordinating a large cross-group transaction.
 pub(crate) const TXN_HEARTBEAT: Service = 22;
-pub(crate) const WRITE: Service = 24;
-pub(crate) const READ: Service = 25;
+/// Proposes a batch at the leader of its group.
+pub const WRITE: Service = 24;
+/// Executes a [`GroupRead`].
+pub const READ: Service = 25;
 /// Requests the read indexes of groups that the receiver leads.
 pub(crate) const READ_INDEX: Service = 26;
-pub(crate) const ADMIN: Service = 27;
+/// An infrequent request to the control plane. JSON.
+pub const ADMIN: Service = 27;
 /// Takes a frozen view, reads a piece of one, or releases one.
 pub(crate) const FROZEN_VIEW: Service = 36;
 
@@ -47,18 +53,20 @@ pub(crate) const BROADCAST: Service = 30;
 /// Requests a snapshot that covers a given entry.
 pub(crate) const SNAPSHOT_REQUEST: Service = 28;
 
-pub(crate) fn json<T: Serialize>(value: &T) -> Bytes {
+/// Encodes a message as JSON.
+pub fn json<T: Serialize>(value: &T) -> Bytes {
     // Plain data with string keys: serialising it cannot fail.
     serde_json::to_vec(value).expect("plain data serialises").into()
 }
 
-pub(crate) fn from_json<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<T, DecodeError> {
+/// Decodes a JSON message.
+pub fn from_json<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<T, DecodeError> {
     serde_json::from_slice(body).map_err(|_| DecodeError::Invalid("JSON message"))
 }
 
 /// The reason why a forwarded request has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Declined {
+pub enum Declined {
     /// The node does not lead the group, so it proposed nothing. Contains the leader, if the node knows it.
     NotLeader(Option<NodeId>),
     /// Any other error, as the client is to see it. Its outcome says whether the request may still be
@@ -67,7 +75,7 @@ pub(crate) enum Declined {
 }
 
 /// The response to a forwarded request.
-pub(crate) type Forwarded<T> = Result<T, Declined>;
+pub type Forwarded<T> = Result<T, Declined>;
 
 /// Encodes a client's request for another node. If the request is traced, its trace comes first.
 fn forward(trace: Option<&RequestTrace>, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
@@ -106,7 +114,8 @@ pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), Decode
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 
-pub(crate) fn put_forwarded<T>(response: &Forwarded<T>, put: impl FnOnce(&mut Vec<u8>, &T)) -> Bytes {
+/// Encodes the response to a forwarded request. `put` encodes a successful result.
+pub fn put_forwarded<T>(response: &Forwarded<T>, put: impl FnOnce(&mut Vec<u8>, &T)) -> Bytes {
     wire::encode(|out| match response {
         Ok(value) => {
             out.push(0);

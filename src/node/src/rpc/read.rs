@@ -18,17 +18,21 @@ use tokio::time::Instant;
 use crate::deadline::millis_until;
 
 /// A key to read, or a reference to one.
-pub(crate) trait ToRead: Borrow<Key> + Serialize + Clone + Send + Sync {}
+pub trait ToRead: Borrow<Key> + Serialize + Clone + Send + Sync {}
 
 impl<K: Borrow<Key> + Serialize + Clone + Send + Sync> ToRead for K {}
 
 /// A read in one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupRead<K = Key> {
-    pub(crate) group: GroupId,
-    pub(crate) consistency: Consistency,
-    pub(crate) timeout_ms: u64,
-    pub(crate) query: GroupQuery<K>,
+pub struct GroupRead<K = Key> {
+    /// The group to read from.
+    pub group: GroupId,
+    /// How fresh the result must be.
+    pub consistency: Consistency,
+    /// The time that the sender waits for the response, in ms.
+    pub timeout_ms: u64,
+    /// What to read.
+    pub query: GroupQuery<K>,
 }
 
 impl<K> GroupRead<K> {
@@ -44,9 +48,11 @@ impl<K> GroupRead<K> {
 
 /// The response to a [`GroupRead`]. A local read also reports its maximum staleness, if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupResponse {
-    pub(crate) reading: QueryResult,
-    pub(crate) staleness_ms: Option<u64>,
+pub struct GroupResponse {
+    /// The result, and the state from which it was read.
+    pub reading: QueryResult,
+    /// The maximum staleness of a local read, in ms.
+    pub staleness_ms: Option<u64>,
 }
 
 /// The slots of [`GroupQuery::Count`], which are validated when they are decoded.
@@ -55,7 +61,7 @@ struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 
 /// Encodes a read request. The variant tags are written by hand, because a derived decoder cannot share the
 /// message's buffer with arguments and values.
-pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
+pub fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
         put_value(out, &(read.group, read.consistency, read.timeout_ms));
         match &read.query {
@@ -75,7 +81,8 @@ pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrac
     })
 }
 
-pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
+/// Decodes a read request.
+pub fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     let (group, consistency, timeout_ms) = input.value()?;
     let query = match input.u8()? {
         0 => GroupQuery::Keys(
@@ -92,7 +99,8 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     Ok(GroupRead { group, consistency, timeout_ms, query })
 }
 
-pub(crate) fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: &GroupResponse) {
+/// Encodes the response to a read request.
+pub fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: &GroupResponse) {
     put_value(out, &(staleness_ms, reading.time_ms, reading.version, reading.last_txn_version));
     match &reading.output {
         QueryOutput::Keys(found) => {
@@ -111,7 +119,8 @@ pub(crate) fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness
     }
 }
 
-pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
+/// Decodes the response to a read request.
+pub fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
     let (staleness_ms, time_ms, version, last_txn_version) = input.value()?;
     let output = match input.u8()? {
         0 => QueryOutput::Keys((0..input.count()?).map(|_| lookup(input)).collect::<Result<_, _>>()?),

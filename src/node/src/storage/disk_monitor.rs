@@ -36,14 +36,14 @@ pub(crate) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct DiskState {
-    pub(crate) free_bytes: Option<u64>,
+pub struct DiskState {
+    pub free_bytes: Option<u64>,
     /// Why the disk counts as full, or `None` if clients may write.
-    pub(crate) full: Option<String>,
+    pub full: Option<String>,
 }
 
 /// Monitors the disk that contains the data directory.
-pub(crate) struct DiskMonitor {
+pub struct DiskMonitor {
     dir: PathBuf,
     /// The disk is full while fewer bytes than this are free.
     pub(crate) reserve_bytes: u64,
@@ -64,7 +64,7 @@ impl fmt::Debug for DiskMonitor {
 impl DiskMonitor {
     /// Creates a disk monitor. `probe` measures the free space. The reserve is proportional to the log
     /// segment size.
-    pub(crate) fn new(config: &Config, probe: Probe) -> Self {
+    pub fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
             reserve_bytes: config.log_segment.saturating_mul(DISK_RESERVE_SEGMENTS),
@@ -75,11 +75,13 @@ impl DiskMonitor {
         }
     }
 
-    pub(crate) fn state(&self) -> DiskState {
+    /// Returns the state of the disk at the last check.
+    pub fn state(&self) -> DiskState {
         self.state.lock().clone()
     }
 
-    pub(crate) fn poll(&self, log: &SharedLog, snapshots: &SnapshotStore) {
+    /// Checks the free space now, and logs when the disk becomes full or stops being full.
+    pub fn poll(&self, log: &SharedLog, snapshots: &SnapshotStore) {
         let probe = self.probe.lock().clone();
         let free_bytes = probe(&self.dir).ok();
         let mut state = self.state.lock();
@@ -123,25 +125,30 @@ impl DiskMonitor {
         Err(Declined::Error(error.retry_after_ms(DISK_CHECK_INTERVAL.as_millis() as u64)))
     }
 
-    pub(crate) fn may_attempt(&self, group: GroupId) -> bool {
+    /// Returns whether a full disk may cause another leadership transfer in this group.
+    pub fn may_attempt(&self, group: GroupId) -> bool {
         self.attempts.lock().get(&group).is_none_or(|made| *made < DISK_FULL_TRANSFERS_MAX)
     }
 
-    pub(crate) fn count_attempt(&self, group: GroupId) {
+    /// Counts a leadership transfer that a full disk has caused.
+    pub fn count_attempt(&self, group: GroupId) {
         *self.attempts.lock().entry(group).or_default() += 1;
     }
 
-    pub(crate) fn keep_attempts(&self, led: &[Arc<Group>]) {
+    /// Resets the transfer counts of the groups that this node no longer leads.
+    pub fn keep_attempts(&self, led: &[Arc<Group>]) {
         self.attempts.lock().retain(|group, _| led.iter().any(|replica| replica.id() == *group));
     }
 
-    #[cfg(test)]
-    pub(crate) fn set_probe(&self, probe: fn(&Path) -> io::Result<u64>) {
+    /// Replaces the function that measures the free space.
+    #[cfg(feature = "testing")]
+    pub fn set_probe(&self, probe: fn(&Path) -> io::Result<u64>) {
         *self.probe.lock() = Arc::new(probe);
     }
 }
 
-pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+/// Returns the bytes that an unprivileged process may still write to a directory's file system.
+pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
@@ -151,7 +158,7 @@ impl Storage {
     /// caller then transfers leaderships and stops the replicas. If the log has failed or its directory is
     /// gone, requests are rejected immediately. A snapshot store failure is fatal because the log would grow
     /// without limit and new replicas could not catch up.
-    pub(crate) async fn watch_disk(self: Arc<Self>) {
+    pub async fn watch_disk(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let mut checks_without_dir = 0;
         loop {

@@ -26,8 +26,9 @@ use crate::limits::{
 };
 
 /// The data of a view.
-pub(crate) enum Frozen {
+pub enum Frozen {
     /// One version of a key's value.
+    /// The value that a key had at one version.
     Value { key: Key, version: u64, value: Value },
     /// A whole group.
     Map(Box<TtlMap>),
@@ -35,9 +36,10 @@ pub(crate) enum Frozen {
 
 /// What a view is for, which determines its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// A streamed reply, a fetch or a mirror's transfer. Clients cause these, so they may retain only a share of memory.
     Client,
+    /// A backup reads the view.
     Backup,
     /// The base of a slot migration's next changes. It is charged, but only the migration drops it.
     Migration,
@@ -46,7 +48,8 @@ pub(crate) enum Purpose {
 /// Encodes the piece of a view that a cursor names. The format of both is the business of the view's creator.
 type Encoder = Box<dyn FnMut(&Frozen, Bytes) -> Result<Bytes> + Send>;
 
-pub(crate) struct FrozenView {
+/// A copy-on-write view of stored data, which is read in pieces while the map changes.
+pub struct FrozenView {
     purpose: Purpose,
     group: GroupId,
     data: Frozen,
@@ -54,7 +57,8 @@ pub(crate) struct FrozenView {
 }
 
 impl FrozenView {
-    pub(crate) fn new(
+    /// Returns a view of a group's data. The function encodes the piece at a cursor.
+    pub fn new(
         purpose: Purpose,
         group: GroupId,
         data: Frozen,
@@ -86,8 +90,9 @@ impl FrozenView {
     }
 }
 
+/// The frozen views of this node, by id.
 #[derive(Default)]
-pub(crate) struct FrozenViews {
+pub struct FrozenViews {
     /// Each view by its ID, with the time of its last use.
     views: Mutex<BTreeMap<u64, (Arc<FrozenView>, Instant)>>,
     retained_bytes: AtomicU64,
@@ -105,7 +110,7 @@ struct Sharing {
 impl FrozenViews {
     /// Returns an ID for a view. It is random, so that it is not reused after a restart, and so that a reader can release a
     /// view even if the response that confirms it is lost.
-    pub(crate) fn new_id() -> u64 {
+    pub fn new_id() -> u64 {
         random::bits64()
     }
 
@@ -113,7 +118,7 @@ impl FrozenViews {
     ///
     /// # Errors
     /// If there are too many for its purpose.
-    pub(crate) fn insert(&self, id: u64, view: FrozenView) -> Result<()> {
+    pub fn insert(&self, id: u64, view: FrozenView) -> Result<()> {
         let mut views = self.views.lock();
         let is_rival =
             |(other, _): &&(Arc<FrozenView>, _)| other.purpose == view.purpose && other.group == view.group;
@@ -138,13 +143,14 @@ impl FrozenViews {
     }
 
     /// Removes a view, and returns its value if it has one.
-    pub(crate) fn take(&self, id: u64) -> Option<Value> {
+    pub fn take(&self, id: u64) -> Option<Value> {
         let (view, _) = self.views.lock().remove(&id)?;
         let Frozen::Value { value, .. } = &view.data else { return None };
         Some(value.clone())
     }
 
-    pub(crate) fn remove(&self, id: u64) {
+    /// Releases a view, if it still exists.
+    pub fn remove(&self, id: u64) {
         let removed = self.views.lock().remove(&id);
         if let Some(view) = removed {
             blocking::free(view);
@@ -172,12 +178,12 @@ impl FrozenViews {
     }
 
     /// Returns the bytes that only views keep in memory, as last measured.
-    pub(crate) fn retained_bytes(&self) -> u64 {
+    pub fn retained_bytes(&self) -> u64 {
         self.retained_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether there is anything to measure.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.retained_bytes() > 0 || !self.views.lock().is_empty()
     }
 

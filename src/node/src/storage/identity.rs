@@ -22,17 +22,19 @@ const FORMAT: u32 = 1;
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeIdentity {
+pub struct NodeIdentity {
     format_version: u32,
-    pub(crate) node: NodeId,
+    /// The id of the node.
+    pub node: NodeId,
     /// A random id, generated when the data directory is created.
     pub(crate) store: String,
-    pub(crate) cluster: Option<ClusterMembership>,
+    /// The node's cluster, or `None` before it has joined one.
+    pub cluster: Option<ClusterMembership>,
     /// For each group that this node has left, where its log ended when it was deleted.
-    pub(crate) floors: BTreeMap<GroupId, LogFloor>,
+    pub floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
     #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]
-    pub(crate) repairs: ManualRepairs,
+    pub repairs: ManualRepairs,
     /// The replicas that stay closed because they have committed entries which their groups have lost.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) diverged: BTreeMap<GroupId, Divergence>,
@@ -40,23 +42,26 @@ pub(crate) struct NodeIdentity {
 
 /// The node's persisted cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterMembership {
-    pub(crate) cluster_id: String,
+pub struct ClusterMembership {
+    /// The random id of the cluster.
+    pub cluster_id: String,
     /// On initial nodes, the bootstrap plan, so that the bootstrap can be completed after a crash.
-    pub(crate) bootstrap: Option<BootstrapPlan>,
+    pub bootstrap: Option<BootstrapPlan>,
     /// The last known addresses at which the other nodes listen for peers.
-    pub(crate) peers: BTreeMap<NodeId, String>,
+    pub peers: BTreeMap<NodeId, String>,
 }
 
 /// The node's identity, and the path of the file that stores it.
 #[derive(Debug)]
-pub(crate) struct IdentityFile {
+pub struct IdentityFile {
     path: PathBuf,
-    pub(crate) identity: NodeIdentity,
+    /// The content of the file.
+    pub identity: NodeIdentity,
 }
 
 impl IdentityFile {
-    pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
+    /// Reads the identity in a data directory. Returns `None` if it has no identity file.
+    pub fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
         let path = data_dir.join(FILE);
         let read = match fs::read(&path) {
             Ok(bytes) => parse(&bytes).map(Some),
@@ -72,7 +77,8 @@ impl IdentityFile {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    pub(crate) fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
+    /// Opens or creates the identity file of a data directory. Fails if the directory belongs to another node.
+    pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);
         if let Some(identity) = Self::read(data_dir)? {
@@ -101,7 +107,7 @@ impl IdentityFile {
 
     /// Binds the disk to a cluster, or updates what it remembers about its cluster. The change is durable on
     /// return.
-    pub(crate) fn set_cluster(&mut self, mut membership: ClusterMembership) -> anyhow::Result<()> {
+    pub fn set_cluster(&mut self, mut membership: ClusterMembership) -> anyhow::Result<()> {
         if let Some(known) = &self.identity.cluster {
             ensure!(
                 known.cluster_id == membership.cluster_id,
@@ -116,24 +122,20 @@ impl IdentityFile {
     }
 
     /// Durably assigns the disk to a new cluster and forgets all peers. Its replicas then define the history.
-    pub(crate) fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
+    pub fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
         let cluster = ClusterMembership { cluster_id, bootstrap: None, peers: BTreeMap::new() };
         self.set(NodeIdentity { cluster: Some(cluster), diverged: BTreeMap::new(), ..self.identity.clone() })
     }
 
     /// Durably records the end of a group's log before it is cleared.
-    pub(crate) fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
+    pub fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
         self.set(identity)
     }
 
     /// Durably records that a replica has diverged or, with `None`, that it has been cleared.
-    pub(crate) fn set_diverged(
-        &mut self,
-        group: GroupId,
-        divergence: Option<Divergence>,
-    ) -> anyhow::Result<()> {
+    pub fn set_diverged(&mut self, group: GroupId, divergence: Option<Divergence>) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.diverged.remove(&group);
         identity.diverged.extend(divergence.map(|divergence| (group, divergence)));
@@ -141,7 +143,7 @@ impl IdentityFile {
     }
 
     /// Replaces the operator's repairs. The change is durable on return.
-    pub(crate) fn set_repairs(&mut self, repairs: ManualRepairs) -> anyhow::Result<()> {
+    pub fn set_repairs(&mut self, repairs: ManualRepairs) -> anyhow::Result<()> {
         self.set(NodeIdentity { repairs, ..self.identity.clone() })
     }
 

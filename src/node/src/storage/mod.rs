@@ -2,7 +2,7 @@
 
 mod disk_monitor;
 mod frozen_views;
-pub(crate) mod identity;
+pub mod identity;
 mod memory_charge;
 mod replica_registry;
 pub mod snapshot_policy;
@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
-pub(crate) use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
-pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity};
+pub use disk_monitor::{DiskMonitor, free_bytes};
+pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
+pub use identity::{ClusterMembership, IdentityFile, NodeIdentity};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
@@ -32,7 +32,7 @@ use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
 
 /// The addresses of nodes.
-pub(crate) type Addresses = BTreeMap<NodeId, String>;
+pub type Addresses = BTreeMap<NodeId, String>;
 
 /// The memory of a node, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -51,14 +51,22 @@ pub struct MemoryUsage {
 
 /// This node's storage.
 pub struct Storage {
-    pub(crate) id: NodeId,
-    pub(crate) config: Arc<Config>,
-    pub(crate) transport: Transport,
-    pub(crate) replicas: Replicas,
-    pub(crate) identity: Mutex<IdentityFile>,
-    pub(crate) disk: DiskMonitor,
-    pub(crate) snapshots: Snapshots,
-    pub(crate) views: FrozenViews,
+    /// The id of this node.
+    pub id: NodeId,
+    /// The configuration of this node.
+    pub config: Arc<Config>,
+    /// The connections to the peers.
+    pub transport: Transport,
+    /// The open replicas.
+    pub replicas: Replicas,
+    /// The identity file of the data directory.
+    pub identity: Mutex<IdentityFile>,
+    /// The monitor of the free disk space.
+    pub disk: DiskMonitor,
+    /// The schedule and the statistics of snapshots.
+    pub snapshots: Snapshots,
+    /// The views that clients, backups and migrations are reading.
+    pub views: FrozenViews,
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
     pub(crate) leader_changes: LeaderChanges,
     /// The memory used by the maps, the frozen views and the log, in bytes, as last measured.
@@ -70,22 +78,19 @@ pub struct Storage {
     /// The sum of all [`MemoryCharge`]s.
     charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
-    pub(crate) log_failed: AtomicBool,
+    pub log_failed: AtomicBool,
     pub(crate) check_disk: Notify,
-    pub(crate) repaired: Notify,
+    /// Notified when a replica has been repaired from a peer's snapshot.
+    pub repaired: Notify,
     pub(crate) failure: watch::Sender<Option<String>>,
     /// The nodes that this node waits for while it has no cluster, as of its last round of probes.
-    pub(crate) bootstrap_wait: Mutex<Option<String>>,
+    pub bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
 }
 
 impl Storage {
-    pub(crate) fn new(
-        config: Arc<Config>,
-        deps: GroupDeps,
-        identity: IdentityFile,
-        disk: DiskMonitor,
-    ) -> Self {
+    /// Creates the storage of a node, without opening any replica.
+    pub fn new(config: Arc<Config>, deps: GroupDeps, identity: IdentityFile, disk: DiskMonitor) -> Self {
         Self {
             id: config.id,
             config,
@@ -110,7 +115,8 @@ impl Storage {
         }
     }
 
-    pub(crate) fn store_id(&self) -> String {
+    /// Returns the random id of the data directory.
+    pub fn store_id(&self) -> String {
         self.identity.lock().identity.store.clone()
     }
 
@@ -119,7 +125,8 @@ impl Storage {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
     }
 
-    pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
+    /// Returns this node's replica of a group, or the error that explains why it has none.
+    pub fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
             if let Some(why) = self.replicas.why_kept_closed(group) {
                 let detail =
@@ -138,7 +145,8 @@ impl Storage {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
-    pub(crate) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
+    /// Returns the open replicas, except that of the meta group.
+    pub fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
@@ -152,7 +160,8 @@ impl Storage {
         MemoryCharge::new(self.charged_bytes.clone())
     }
 
-    pub(crate) fn measure_memory(&self) -> u64 {
+    /// Measures the memory that counts towards the node's limit, and returns it in bytes.
+    pub fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.quotas().memory_bytes()).sum();
         let retained = self.views.retained_bytes() + self.charged_bytes.load(Ordering::Relaxed);
         let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
@@ -176,7 +185,7 @@ impl Storage {
     }
 
     /// Returns the number of operations that the log has written since it was opened.
-    pub(crate) fn entries_written(&self) -> u64 {
+    pub fn entries_written(&self) -> u64 {
         self.replicas.deps().log.stats().operations
     }
 
@@ -237,7 +246,7 @@ impl Storage {
     }
 
     /// Measures and limits the memory of frozen views in the background.
-    pub(crate) fn check_views(self: &Arc<Self>) {
+    pub fn check_views(self: &Arc<Self>) {
         if !self.views.is_in_use() {
             return;
         }
@@ -250,7 +259,7 @@ impl Storage {
     }
 
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.
-    pub(crate) fn watch_replicas(&self) {
+    pub fn watch_replicas(&self) {
         for group in self.replicas.all() {
             if let Some(leadership) = group.status().leadership_seen() {
                 self.leader_changes.see(group.id(), leadership);
@@ -264,7 +273,7 @@ impl Storage {
     }
 
     /// Closes the replicas that have committed entries which their groups have lost (`docs/decisions/divergence.md`).
-    pub(crate) async fn close_diverged(&self) {
+    pub async fn close_diverged(&self) {
         for replica in self.replicas.all() {
             let (group, Some(divergence)) = (replica.id(), replica.status().divergence().await) else {
                 continue;
@@ -292,7 +301,7 @@ impl Storage {
     }
 
     /// Records a fatal failure. Only the first reason is kept.
-    pub(crate) fn fail(&self, why: String) {
+    pub fn fail(&self, why: String) {
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert(why);
@@ -300,23 +309,25 @@ impl Storage {
         });
     }
 
-    pub(crate) fn peers(&self) -> Addresses {
+    /// Returns the last known addresses of the other nodes.
+    pub fn peers(&self) -> Addresses {
         let file = self.identity.lock();
         let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
         known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
     }
 
     /// Returns whether a node is this one, or a peer that is known to be alive.
-    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+    pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.id || self.transport.health(node).is_some_and(|health| health.state == PeerState::Alive)
     }
 
-    pub(crate) fn unreachable_peers(&self) -> Addresses {
+    /// Returns the peers to which this node has no working connection.
+    pub fn unreachable_peers(&self) -> Addresses {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }
 
     /// Explains why this node does not serve yet, naming the nodes that it waits for.
-    pub(crate) fn describe_wait(&self) -> String {
+    pub fn describe_wait(&self) -> String {
         if self.cluster_id().is_none() {
             let wait = self.bootstrap_wait.lock().clone();
             let wait = wait.unwrap_or_else(|| "contacting its seeds".to_owned());

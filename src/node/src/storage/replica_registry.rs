@@ -17,7 +17,7 @@ use super::NodeIdentity;
 
 /// Opens, finds and closes groups.
 #[derive(Debug)]
-pub(crate) struct Replicas {
+pub struct Replicas {
     deps: GroupDeps,
     /// A time at which this process had locked the disk but opened no group yet.
     started: Instant,
@@ -56,15 +56,15 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn deps(&self) -> &GroupDeps {
+    pub fn deps(&self) -> &GroupDeps {
         &self.deps
     }
 
-    pub(crate) fn get(&self, id: GroupId) -> Option<Arc<Group>> {
+    pub fn get(&self, id: GroupId) -> Option<Arc<Group>> {
         self.groups.load().get(&id).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
+    pub fn all(&self) -> Vec<Arc<Group>> {
         self.groups.load().values().cloned().collect()
     }
 
@@ -87,7 +87,7 @@ impl Replicas {
     }
 
     /// Opens a group. One that needs a peer's snapshot stays closed until it has been repaired.
-    pub(crate) async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
+    pub async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
         if let Some(group) = self.get(id) {
@@ -105,7 +105,7 @@ impl Replicas {
     }
 
     /// Returns why a replica may be neither opened nor deleted, if that is so.
-    pub(crate) fn why_kept_closed(&self, id: GroupId) -> Option<String> {
+    pub fn why_kept_closed(&self, id: GroupId) -> Option<String> {
         let Some(Divergence { first_index, last_index, .. }) = self.diverged.lock().get(&id).copied() else {
             return self.repair_of(id);
         };
@@ -115,7 +115,7 @@ impl Replicas {
         ))
     }
 
-    pub(crate) fn diverged(&self) -> BTreeMap<GroupId, Divergence> {
+    pub fn diverged(&self) -> BTreeMap<GroupId, Divergence> {
         self.diverged.lock().clone()
     }
 
@@ -127,7 +127,7 @@ impl Replicas {
 
     /// Deletes the data of a replica that has diverged, so that its leader rebuilds it. `save_floor` first persists the
     /// end of its log, and `forget` finally removes the record of the divergence.
-    pub(crate) async fn clear_diverged(
+    pub async fn clear_diverged(
         &self,
         id: GroupId,
         save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
@@ -159,7 +159,7 @@ impl Replicas {
     }
 
     /// Returns whether the data of a group was removed from this disk, and only its vote is left.
-    pub(crate) fn has_left(&self, id: GroupId) -> anyhow::Result<bool> {
+    pub fn has_left(&self, id: GroupId) -> anyhow::Result<bool> {
         Ok(self.floor(id).is_some() && quorate_group::stored_log_end(id, &self.deps)?.is_none())
     }
 
@@ -172,13 +172,13 @@ impl Replicas {
         opened
     }
 
-    pub(crate) fn repairs(&self) -> Vec<NeedsSnapshot> {
+    pub fn repairs(&self) -> Vec<NeedsSnapshot> {
         self.repairs.lock().values().map(|(need, _)| need.clone()).collect()
     }
 
     /// Returns why a group waits for a peer's snapshot, and the result of the last attempt. Returns `None` if
     /// the group does not wait.
-    pub(crate) fn repair_of(&self, id: GroupId) -> Option<String> {
+    pub fn repair_of(&self, id: GroupId) -> Option<String> {
         self.repairs.lock().get(&id).map(|(need, tried)| format!("{need}; {tried}"))
     }
 
@@ -216,7 +216,7 @@ impl Replicas {
     /// Opens the groups of a node that starts: as many at a time as there are cores, because each one decodes
     /// a snapshot. After each group, `opened` gets the number of groups done so far. Groups that need a
     /// peer's snapshot or have diverged stay closed.
-    pub(crate) async fn open_all(&self, mut ids: Vec<GroupId>, opened: impl Fn(usize)) -> anyhow::Result<()> {
+    pub async fn open_all(&self, mut ids: Vec<GroupId>, opened: impl Fn(usize)) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
         for group in self.diverged().into_keys() {
             tracing::error!(group, why = self.why_kept_closed(group), "the replica stays closed");
@@ -246,11 +246,7 @@ impl Replicas {
     /// Writes a group's initial membership if the replica contains only a vote, because the candidate failed
     /// before sending anything else. openraft can initialise only replicas that have never voted. The vote is
     /// kept.
-    pub(crate) async fn force_initialize(
-        &self,
-        id: GroupId,
-        voters: &BTreeSet<NodeId>,
-    ) -> anyhow::Result<()> {
+    pub async fn force_initialize(&self, id: GroupId, voters: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
         // A replica with a floor (the end of a deleted log) has had data before, and may return only when its
@@ -268,7 +264,7 @@ impl Replicas {
     }
 
     /// Closes a replica. Its data stays on disk, so votes and acknowledged entries survive.
-    pub(crate) async fn close(&self, id: GroupId) {
+    pub async fn close(&self, id: GroupId) {
         let _changing = self.changing.lock().await;
         let group = self.remove(id);
         if let Some(group) = group {
@@ -277,14 +273,14 @@ impl Replicas {
     }
 
     /// Returns the groups that [`Self::retire`] closed but did not clear.
-    pub(crate) fn retiring(&self) -> Vec<GroupId> {
+    pub fn retiring(&self) -> Vec<GroupId> {
         self.retiring.lock().iter().copied().collect()
     }
 
     /// Stops a replica and, if `excluded` then confirms that the group no longer includes this node, deletes
     /// its data and returns `true`. `save_floor` first persists the end of its log. The group stays closed
     /// throughout.
-    pub(crate) async fn retire(
+    pub async fn retire(
         &self,
         id: GroupId,
         excluded: impl Future<Output = bool>,
@@ -305,13 +301,13 @@ impl Replicas {
         Ok(true)
     }
 
-    #[cfg(test)]
-    pub(crate) fn set_stopping(&self, stopping: bool) {
+    #[cfg(feature = "testing")]
+    pub fn set_stopping(&self, stopping: bool) {
         self.stopping.store(stopping, Ordering::Release);
     }
 
     /// Stops every replica. No group opens afterwards.
-    pub(crate) async fn close_all(&self) {
+    pub async fn close_all(&self) {
         self.stopping.store(true, Ordering::Release);
         let _changing = self.changing.lock().await;
         let groups = self.groups.swap(Arc::default());

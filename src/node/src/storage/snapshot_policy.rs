@@ -77,7 +77,7 @@ impl Policy {
     }
 
     /// Returns how many bytes of log to retain before the snapshot, for slightly lagging followers.
-    pub(crate) fn retained_bytes(&self) -> u64 {
+    pub fn retained_bytes(&self) -> u64 {
         self.log / 4
     }
 

@@ -19,7 +19,8 @@ use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
 
 impl Storage {
-    pub(crate) async fn repair_groups(self: Arc<Self>) {
+    /// Repairs the replicas that need a peer's snapshot. Never returns.
+    pub async fn repair_groups(self: Arc<Self>) {
         loop {
             let needs = self.replicas.repairs();
             if needs.is_empty() {

@@ -52,7 +52,7 @@ struct LastSnapshot {
 
 /// The sizes and timings of this node's snapshots.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshots {
+pub struct Snapshots {
     taken: Mutex<BTreeMap<GroupId, LastSnapshot>>,
     /// The stored bytes of each group's current snapshot, as last measured.
     bytes: Mutex<BTreeMap<GroupId, u64>>,
@@ -60,7 +60,7 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(crate) fn measured(&self, disk_bytes: u64) {
+    pub fn measured(&self, disk_bytes: u64) {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
 
@@ -75,27 +75,28 @@ impl Snapshots {
 
     /// Records a successful snapshot. `map_bytes` is the map's size when it began; later writes are in the
     /// log, so they count as growth.
-    pub(crate) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
+    pub fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
             *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
         }
     }
 
     /// Records a failed snapshot. Returns the number of consecutive failures.
-    pub(crate) fn failed(&self, group: GroupId) -> u32 {
+    pub fn failed(&self, group: GroupId) -> u32 {
         let mut all = self.taken.lock();
         let Some(taken) = all.get_mut(&group) else { return 0 };
         (taken.at, taken.failures) = (Instant::now(), taken.failures.saturating_add(1));
         taken.failures
     }
 
-    pub(crate) fn disk_bytes(&self) -> u64 {
+    pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Storage {
-    pub(crate) async fn take_snapshots(self: Arc<Self>) {
+    /// Takes snapshots and purges the log, as the snapshot policy requires. Never returns.
+    pub async fn take_snapshots(self: Arc<Self>) {
         let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
             let before = self.map_bytes();

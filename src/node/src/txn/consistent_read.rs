@@ -172,7 +172,7 @@ impl Requests {
     }
 
     /// Reads heavily contended keys in a transaction, which locks them briefly.
-    pub(crate) async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         let commands = reads
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))

@@ -33,7 +33,7 @@ impl TxnHeartbeats {
 
 /// Sends the heartbeats of a transaction until it is dropped.
 #[derive(Debug)]
-pub(crate) struct HeartbeatSender(JoinHandle<()>);
+pub struct HeartbeatSender(JoinHandle<()>);
 
 impl Drop for HeartbeatSender {
     fn drop(&mut self) {
@@ -42,7 +42,8 @@ impl Drop for HeartbeatSender {
 }
 
 impl Requests {
-    pub(crate) fn send_txn_heartbeats(&self, id: TxnId) -> HeartbeatSender {
+    /// Reports that this node is still coordinating a transaction, until the result is dropped.
+    pub fn send_txn_heartbeats(&self, id: TxnId) -> HeartbeatSender {
         let nodes: Vec<NodeId> =
             self.metadata().map(|metadata| metadata.nodes.keys().copied().collect()).unwrap_or_default();
         let transport = self.storage.transport.clone();

@@ -14,7 +14,7 @@ pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
 pub(crate) mod pipeline;
-pub(crate) mod resolver;
+pub mod resolver;
 pub(crate) mod staged_writes;
 
 use std::collections::BTreeMap;
@@ -354,7 +354,7 @@ impl Requests {
     }
 
     /// Pauses new cross-group transactions, so that a backup can checkpoint groups consistently.
-    pub(crate) fn pause_txns(&self, pause: Duration) {
+    pub fn pause_txns(&self, pause: Duration) {
         *self.txns_pause.lock() = Some(Instant::now() + pause);
     }
 

@@ -27,15 +27,17 @@ use crate::routing::Requests;
 
 /// A transaction whose decision is known.
 #[derive(Debug, Clone)]
-pub(crate) struct DecidedTxn {
-    pub(crate) id: TxnId,
-    pub(crate) commits: bool,
+pub struct DecidedTxn {
+    /// The id of the transaction.
+    pub id: TxnId,
+    /// Whether it commits or aborts.
+    pub commits: bool,
     /// The participants that may still have locked keys.
-    pub(crate) groups: Vec<GroupId>,
+    pub groups: Vec<GroupId>,
     /// The group that stores the decision until all participants have applied it.
-    pub(crate) decider: Option<GroupId>,
+    pub decider: Option<GroupId>,
     /// The round of pipelines that lasts until the participants have unlocked their keys.
-    pub(crate) _round: Option<Round>,
+    pub _round: Option<Round>,
 }
 
 /// The queue of decided transactions that await resolution.
@@ -59,12 +61,14 @@ impl ResolverQueue {
 }
 
 impl Requests {
-    pub(crate) fn resolve_later(&self, txn: DecidedTxn) {
+    /// Queues a decision for delivery to its groups in the background.
+    pub fn resolve_later(&self, txn: DecidedTxn) {
         // If the queue is full, the group leaders resolve the transaction once it is overdue.
         let _ = self.resolved.queue.try_send(txn);
     }
 
-    pub(crate) async fn resolve_txns(self: Arc<Self>) {
+    /// Delivers the queued decisions, and resolves overdue transactions. Never returns.
+    pub async fn resolve_txns(self: Arc<Self>) {
         let Some(mut queue) = self.resolved.receiver.lock().take() else { return };
         let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());
         let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);

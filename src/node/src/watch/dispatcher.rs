@@ -249,7 +249,7 @@ impl WatchDispatcher {
 
 impl Watches {
     /// Fills the inboxes of the watchers. Never returns.
-    pub(crate) async fn dispatch_changes(self) {
+    pub async fn dispatch_changes(self) {
         loop {
             self.dispatcher.wake.notified().await;
             let result = self.follow_changes().await;

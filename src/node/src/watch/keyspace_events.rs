@@ -37,7 +37,8 @@ struct GroupEvents {
     was_leader: bool,
 }
 
-pub(crate) async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<RespBridge>) {
+/// Publishes the events of the groups that this node leads. Never returns.
+pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<RespBridge>) {
     let feed = &requests.storage.replicas.deps().key_events;
     let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
     loop {
@@ -183,7 +184,7 @@ mod tests {
     use quorate_state::map::EventClass;
 
     use super::*;
-    use crate::metadata::tests::bootstrap;
+    use crate::metadata::testing::bootstrap;
 
     #[test]
     fn event_classes_fall_back_to_the_default_namespace() {

@@ -7,7 +7,7 @@
 
 mod cursor;
 mod dispatcher;
-pub(crate) mod keyspace_events;
+pub mod keyspace_events;
 mod merger;
 
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_node::ClusterNode;
+use quorate_cluster::ClusterNode;
 
 use crate::support::{Cluster, Redis, request};
 

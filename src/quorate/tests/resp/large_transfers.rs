@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::key::Key;
+use quorate_cluster::ClusterNode;
 use quorate_common::api_types::OperationState;
-use quorate_node::ClusterNode;
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::rdb::RdbValue;

@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
+use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
-use quorate_node::{ClusterNode, Starting};
 use quorate_redis_server::{ListenerKind, Resp};
 use tempfile::TempDir;
 use tokio::net::TcpListener;

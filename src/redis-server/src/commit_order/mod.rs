@@ -6,7 +6,6 @@
 mod reorder_buffer;
 
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,17 +13,19 @@ use futures_util::future::join_all;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::{NodeId, mutant};
+use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
-use quorate_node::{ClusterNode, Delegation, Latches, WriteOk};
+use quorate_node::{Delegation, Latches, WriteOk};
 use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::reorder_buffer::ReorderBuffer;
 use crate::RespShared;
 use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_SENDER_CHECK_INTERVAL};
 use crate::server::pubsub::COMMIT_ORDER;
+
+pub(crate) use self::reorder_buffer::ReorderBuffer;
 
 /// The type tags of the requests between nodes.
 const ANNOUNCE: u8 = 0;

@@ -5,12 +5,12 @@
 //! declines.
 
 use bytes::BytesMut;
+use quorate_cluster::ClusterNode;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::parse::Frame;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::trace::{AccessKind, Protocol, RequestStats};
 use quorate_net::auth::{Caller, Denied, Verb};
-use quorate_node::ClusterNode;
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 

@@ -4,17 +4,19 @@
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
 //! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
 
+use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{ClusterNode, Read, WriteOk};
+use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Access, Command, Get, Growth, Txn};
 use quorate_util::outcome::Outcome;
 
 use super::PreparedCommand;
-use crate::command_table::{self, CommandEntry, CommandKind};
+use crate::command_table;
+use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
     RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
     RESP_RUN_WRITE_BYTES_MAX,

@@ -6,8 +6,9 @@
 use bytes::BytesMut;
 use futures_util::future::join_all;
 use quorate_base::key::Key;
+use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
-use quorate_node::{ClusterNode, Read, ReadOk};
+use quorate_node::{Read, ReadOk};
 use tokio::time::Instant;
 
 use super::Executor;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_node::ClusterNode;
+use quorate_cluster::ClusterNode;
 use tokio::time::Instant;
 
 use super::RespMetrics;

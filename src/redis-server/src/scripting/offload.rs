@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::IMPORT_EXPANSION_MAX;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{Property, Spec};
 use quorate_commands::plan::Plan;
 use quorate_common::client_memory::MemoryCharge;
-use quorate_node::ClusterNode;
 use quorate_state::command::Command;
 use quorate_state::rdb::RdbValue;
 

@@ -18,6 +18,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands;
 use quorate_commands::commands::collections::script_rejection;
 use quorate_commands::commands::spec::DataCommand;
@@ -28,7 +29,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{ClusterNode, Delegation, ExpiryLock, Latches, MemoryCharge, Read, ReadOk, StagedWrites};
+use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, Read, ReadOk, StagedWrites};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
@@ -37,18 +38,18 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::memory::MemoryCheck;
-pub(super) use self::memory::out_of_memory;
-pub(super) use self::server_commands::Origin;
 use super::scheduler::{deadline_exceeded, panicked};
 use crate::command_table::{CommandEntry, CommandKind};
-use crate::commit_order::{self, Message, Publication};
-use crate::databases;
+use crate::commit_order::{Message, Publication};
 use crate::limits::{
     SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_REMOTE_KEYS_MAX, SCRIPT_REPEATED_SOURCE_BYTES_MAX,
     SCRIPT_WRITE_BYTES_MAX,
 };
 use crate::server::{ServerCommand, connection};
-use crate::{acl, command_table, server};
+use crate::{acl, command_table, commit_order, databases, server};
+
+pub(super) use self::memory::out_of_memory;
+pub(super) use self::server_commands::Origin;
 
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_base::key::Key;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
 use quorate_commands::lua::{Script, ScriptCall};
@@ -18,26 +19,25 @@ use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::{Caller, Verb};
-use quorate_node::Latches;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{ClusterNode, StagedWrites};
+use quorate_node::{Latches, StagedWrites};
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::execute;
-use super::forward::{self, Delegator};
+use super::forward::Delegator;
 use super::overlay::{Actor, Overlay};
 use super::queues::{Pushed, Queues, SharedKey, Waiting};
 use super::thread_pool::{Owner, WorkerError, WorkerPool};
-use crate::command_table;
-use crate::commit_order::{self, Message, Publication};
+use super::{execute, forward};
+use crate::commit_order::{Message, Publication};
 use crate::limits::{
     READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_RESULTS_BYTES_MAX,
     SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
 };
 use crate::shares::Shares;
+use crate::{command_table, commit_order};
 
 /// One command or script call within a job of the script scheduler.
 #[derive(Clone)]

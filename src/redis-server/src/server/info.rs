@@ -5,11 +5,11 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_base::key::NamespaceId;
+use quorate_cluster::limits::VIEW_TIMEOUT;
 use quorate_commands::REDIS_VERSION;
 use quorate_commands::commands::args::is_keyword;
 use quorate_commands::protocol::Value;
 use quorate_net::auth::Verb;
-use quorate_node::limits::VIEW_TIMEOUT;
 use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
 use tokio::time::Instant;
 

@@ -16,16 +16,17 @@ mod subcommand_specs;
 mod tracking;
 
 use bytes::Bytes;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{Property, Spec};
 use quorate_commands::errors::UNAVAILABLE;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
-use quorate_node::ClusterNode;
 
 use crate::pubsub::TopicKind;
 use crate::scripting::{commands, functions};
 use crate::session::Session;
 use crate::{RespShared, command_table, sentinel, transaction};
+
 pub(crate) use cluster::topology::{host_and_port, redis_node_id};
 pub(crate) use command_specs::COMMANDS;
 pub(crate) use misc_commands::time;

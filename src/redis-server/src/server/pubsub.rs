@@ -2,7 +2,6 @@
 //! broadcast between nodes.
 
 use std::collections::BTreeMap;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,11 +10,12 @@ use quorate_base::blocking;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::HEAVY_READ_BYTES;
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::{ClusterNode, KeyEventBatch};
+use quorate_node::KeyEventBatch;
 
 use super::{Call, help, subcommand_error};
 use crate::acl::may_inspect;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
-use quorate_node::ClusterNode;
 use quorate_state::command::Reply;
 
 use super::{TrackedAccess, Tracker};

@@ -1,10 +1,10 @@
 //! OpenAPI operations for `/v1/backup` and `/v1/import`.
 
+use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QuotaExceeded, UnknownNamespace,
 };
 use quorate_node::BackupSchedule;
-use quorate_node::backup_repository::BackupHead;
 use serde_json::{Value, json};
 
 use crate::handlers::backup::ImportedView;

@@ -4,10 +4,10 @@
 //! job out of a queue. The node that runs the script applies the rules if it is full itself. The leaders that commit
 //! it may be other nodes, so the commit also records whether the rules would have let it run.
 
+use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::Spec;
 use quorate_commands::lua::MemoryPolicy;
 use quorate_commands::protocol::Value;
-use quorate_node::ClusterNode;
 
 /// The state of the out-of-memory check during one attempt.
 #[derive(Debug, Default)]

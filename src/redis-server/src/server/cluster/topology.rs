@@ -10,8 +10,9 @@ use std::fmt::Write;
 
 use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
+use quorate_cluster::{PeerHealth, ServedSlots, Topology};
 use quorate_commands::protocol::Value;
-use quorate_node::{PeerHealth, PeerState, ServedSlots, Topology};
+use quorate_node::PeerState;
 
 /// The current topology, as reported to Redis Cluster clients.
 pub(super) struct ClusterReport<'a> {

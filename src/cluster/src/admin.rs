@@ -1,0 +1,172 @@
+//! The client of admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{GroupView, NodeView};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::transport::{CallError, Lane};
+use quorate_node::deadline::left;
+use quorate_node::errors::nothing_written;
+use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
+use quorate_node::metadata::META_GROUP;
+use quorate_node::routing::Requests;
+use quorate_node::rpc;
+use quorate_node::storage::Storage;
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::admin_requests::{AdminRequest, JsonResponse, LedGroup};
+use crate::limits::{LEADERS_INTERVAL, VIEW_TIMEOUT};
+
+/// Executes the admin requests that are addressed to this node.
+pub(crate) trait AdminHandler: Send + Sync {
+    fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse>;
+}
+
+/// Sends admin requests to any node, including this one.
+pub(crate) struct AdminClient {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    /// The local admin handler. Weak, because it owns the components that use this client.
+    local: Weak<dyn AdminHandler>,
+}
+
+impl AdminClient {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, local: Weak<dyn AdminHandler>) -> Self {
+        Self { storage, requests, local }
+    }
+
+    pub(crate) async fn call_node<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: &AdminRequest,
+        timeout: Duration,
+    ) -> Result<T> {
+        let result: JsonResponse = if node == self.storage.id {
+            let stopped = || Error::not_applied(ErrorKind::NotReady, "the node has stopped");
+            self.local.upgrade().ok_or_else(stopped)?.handle_admin(request.clone()).await
+        } else {
+            let call = self
+                .storage
+                .transport
+                .call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout)
+                .await;
+            let response = call.map_err(|error| unreachable_node(node, &error))?;
+            rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
+        };
+        let value = result?;
+        serde_json::from_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
+    }
+
+    /// Sends an admin request to a group's leader, following leader hints until it gets a response or the
+    /// deadline passes.
+    pub(crate) async fn call_leader<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        request: &AdminRequest,
+        deadline: Instant,
+    ) -> Result<T> {
+        loop {
+            let target = self.requests.presumed_leader(group).or_else(|| self.any_replica(group));
+            let response = match target {
+                Some(node) => self.call_node(node, request, left(deadline)).await,
+                None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
+            };
+            match response {
+                Err(error) if is_retryable(&error) && Instant::now() + ROUTE_PAUSE < deadline => {
+                    self.requests.cache_leader(group, error.leader);
+                    tokio::time::sleep(ROUTE_PAUSE).await;
+                }
+                other => return other.map_err(|error| error.group(group)),
+            }
+        }
+    }
+
+    pub(crate) async fn query_leader<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        request: &AdminRequest,
+    ) -> Result<T> {
+        self.call_leader(group, request, Instant::now() + ADMIN_RPC_TIMEOUT).await
+    }
+
+    fn last_known_peers(&self) -> Vec<NodeId> {
+        let file = self.storage.identity.lock();
+        file.identity.cluster.iter().flat_map(|cluster| cluster.peers.keys().copied()).collect()
+    }
+
+    fn any_replica(&self, group: GroupId) -> Option<NodeId> {
+        let replicas = match (self.requests.metadata(), group) {
+            (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect::<Vec<_>>(),
+            (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
+            // A restarted node has no metadata until it learns the commit index from a leader. No leader
+            // contacts a removed node, so the node must query its last known peers to find out whether it is
+            // still a member.
+            (None, META_GROUP) => self.last_known_peers(),
+            (None, _) => return None,
+        };
+        let replicas: Vec<NodeId> =
+            replicas.into_iter().filter(|&node| !self.requests.is_unresponsive(node)).collect();
+        replicas.get(random::below(replicas.len())).copied()
+    }
+
+    pub(crate) async fn view_from_leader(&self, group: GroupId) -> Result<GroupView> {
+        let view = self.query_leader(group, &AdminRequest::LedGroup { group, digest: false }).await;
+        view.map_err(nothing_written)
+    }
+
+    /// Notifies a node that it was removed from a group. Best effort: an unreachable node detects its removal
+    /// later.
+    pub(crate) async fn notify_removed(&self, node: NodeId, group: GroupId) {
+        let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group }, ADMIN_RPC_TIMEOUT).await;
+    }
+
+    /// Returns the other nodes that are reachable, are not shutting down and have free disk space.
+    pub(crate) async fn nodes_with_free_space(&self) -> BTreeSet<NodeId> {
+        let Some(metadata) = self.requests.metadata() else { return BTreeSet::new() };
+        let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
+        let requests = others.map(async |node| {
+            let view: Result<NodeView> = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await;
+            view.is_ok_and(|view| view.disk_full.is_none() && view.state == "active").then_some(node)
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
+    pub(crate) async fn query_led_groups(
+        &self,
+        nodes: impl Iterator<Item = &NodeId>,
+    ) -> BTreeMap<NodeId, Vec<LedGroup>> {
+        let requests = nodes
+            .map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
+        let responses = join_all(requests).await.into_iter();
+        responses.filter_map(|(node, led)| Some((node, led?))).collect()
+    }
+}
+
+/// Returns whether the request can be retried on another node: it certainly had no effect, and the target is
+/// not the leader or has no usable replica.
+fn is_retryable(error: &Error) -> bool {
+    let does_not_lead =
+        matches!(error.kind, ErrorKind::NoLeader | ErrorKind::UnknownGroup | ErrorKind::NotReady);
+    does_not_lead && error.outcome == Some(Outcome::NotApplied)
+}
+
+fn unreachable_node(node: NodeId, error: &CallError) -> Error {
+    let detail = format!("node {node}: {error}");
+    match error {
+        CallError::Lost(_) => Error::unknown(ErrorKind::NoLeader, detail),
+        CallError::NotSent(_) | CallError::Refused(_) => Error::not_applied(ErrorKind::NoLeader, detail),
+    }
+}
+
+pub(crate) fn json_response<T: Serialize>(value: &T) -> JsonResponse {
+    serde_json::to_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
+}

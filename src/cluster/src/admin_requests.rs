@@ -1,0 +1,183 @@
+//! The admin requests between nodes, and the types in them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, Result};
+use quorate_group::{FrequencyChunk, ReadReport};
+use quorate_node::storage::Addresses;
+use quorate_state::map::{Position, SlotSpan};
+use serde::{Deserialize, Serialize};
+
+use crate::backup_repository::SavedSlots;
+
+/// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AdminRequest {
+    Node,
+    Addresses(AddressReport),
+    Reads {
+        group: GroupId,
+        report: ReadReport,
+    },
+    /// Sends a chunk of a replica's access frequencies to the leader, which responds with the merged chunk if
+    /// it tracks frequencies.
+    Frequencies {
+        group: GroupId,
+        chunk: FrequencyChunk,
+    },
+    PauseTxns {
+        ms: u64,
+    },
+    /// Takes a backup checkpoint at a group's leader, and returns its description.
+    Checkpoint {
+        group: GroupId,
+        id: u64,
+        base_versions: Vec<SavedSlots>,
+    },
+    /// Returns whether a group has no undecided cross-group transaction and has committed none since
+    /// `version`.
+    SettledSince {
+        group: GroupId,
+        version: u64,
+    },
+    /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
+    TestBackupLocation {
+        location: String,
+        file: String,
+    },
+    /// Returns the node's `SentinelState`.
+    Sentinel,
+    /// Returns the `NodePeriod`s of any node that the requester does not have yet.
+    History {
+        known: KnownPeriods,
+    },
+    /// Returns the node's latest `SlowRequest`s.
+    SlowLog,
+    /// Returns the keys that were accessed most often on the node.
+    HotKeys,
+    /// Returns the node's `KeyAccesses` of one key, if it has any.
+    KeyAccesses {
+        position: Position,
+    },
+    /// Examines some keys of the node's replica, and returns the `limit` largest of more than `bytes_min` bytes.
+    BigKeys {
+        group: GroupId,
+        from: Position,
+        limit: usize,
+        bytes_min: u64,
+    },
+    Led,
+    Group {
+        group: GroupId,
+        digest: bool,
+    },
+    /// Relays a query for the `GroupView` to the group's leader, whose address the sender may not know.
+    GroupAtLeader {
+        group: GroupId,
+    },
+    /// Returns the `GroupView` of the node's replica only if it is the leader, which alone knows the other
+    /// replicas' progress.
+    LedGroup {
+        group: GroupId,
+        digest: bool,
+    },
+    /// Starts a membership change of a group that the node leads, and returns the `Operation`.
+    Change {
+        group: GroupId,
+        change: GroupChange,
+        reason: Option<String>,
+    },
+    /// Migrates some of these slots from a group that the node leads to the group `to`, and returns how many.
+    MigrateSlots {
+        group: GroupId,
+        to: GroupId,
+        slots: Vec<SlotSpan>,
+    },
+    /// Returns the rebalancing plan, for another replication factor if one is given.
+    Rebalance {
+        replication_factor: Option<usize>,
+    },
+    /// Returns why the rebalancer would undo the addition or removal of this voter, if it would.
+    Undoes {
+        group: GroupId,
+        node: NodeId,
+        is_added: bool,
+    },
+    Transfer {
+        group: GroupId,
+        to: NodeId,
+        timeout_ms: u64,
+    },
+    /// Removes a node from the cluster. The receiver coordinates the removal.
+    RemoveNode {
+        node: NodeId,
+    },
+    Snapshot {
+        group: GroupId,
+        timeout_ms: u64,
+    },
+    /// Returns whether `node` is certainly no longer a member of the group, according to its leader.
+    Excludes {
+        group: GroupId,
+        node: NodeId,
+    },
+    /// Notifies the node that it was removed from a group. It verifies this before stopping its replica.
+    Retire {
+        group: GroupId,
+    },
+}
+
+/// The response to an admin request.
+pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
+
+/// A group that the responding node leads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LedGroup {
+    pub(crate) group: GroupId,
+    pub(crate) term: u64,
+    /// The number of operations in the last history period, or `None` if the node has led for less than one
+    /// period.
+    pub(crate) operations: Option<u64>,
+    /// The size of the group's map in bytes.
+    pub(crate) bytes: u64,
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// Whether the leader has lost contact with a majority, and therefore cannot commit.
+    pub(crate) lacks_quorum: bool,
+}
+
+/// Returns a group's leader from the nodes' reports. If several claim it, the highest term wins.
+pub(crate) fn leader_of(
+    group: GroupId,
+    responses: &BTreeMap<NodeId, Vec<LedGroup>>,
+) -> Option<(NodeId, &LedGroup)> {
+    let all = responses.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
+    let leading = all.filter(|(_, led)| led.group == group);
+    leading.max_by_key(|(_, led)| led.term)
+}
+
+/// For each node, the ends of the first and the last of its periods that the requester has, in ms.
+pub(crate) type KnownPeriods = BTreeMap<NodeId, (u64, u64)>;
+
+/// The peer addresses known to one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AddressReport {
+    /// The node that sent this address report.
+    pub(crate) of: NodeId,
+    /// The sender's own address, and the last known addresses of the other nodes.
+    pub(crate) nodes: Addresses,
+}
+
+/// A change of a group's members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GroupChange {
+    /// Adds a node as a learner, waits until it has caught up, and makes it a voter.
+    AddVoter(NodeId),
+    /// Removes a voter from the group, and its replica from the node.
+    RemoveVoter(NodeId),
+    /// Adds a replica that does not vote.
+    AddLearner(NodeId),
+    /// Removes a learner from the group, and its replica from the node.
+    RemoveLearner(NodeId),
+}

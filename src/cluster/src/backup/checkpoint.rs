@@ -1,0 +1,66 @@
+//! Checkpoints: frozen views of groups that a backup reads page by page. Pages are served by the node that
+//! took the checkpoint, even if it has since lost leadership.
+
+use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_base::chunk_size::chunk_bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_base::slot::Slot;
+use quorate_group::{HotKeys, wire};
+use quorate_node::routing::view_reader::malformed_piece;
+use quorate_node::storage::{Frozen, FrozenView, Purpose};
+use quorate_state::backup::{BackupPage, PageWriter};
+use quorate_state::map::{Position, SlotSpan, TtlMap};
+use serde::{Deserialize, Serialize};
+
+use crate::backup_repository::SavedSlots;
+
+/// Describes a group's checkpoint to the node that coordinates the backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckpointInfo {
+    pub(crate) node: quorate_base::NodeId,
+    pub(crate) slots: Vec<SlotSpan>,
+    pub(crate) version: u64,
+    pub(crate) keys: u64,
+}
+
+/// The cursor of a page: its start position and the last slot to include. It must not be repeated, because it advances the
+/// position in a large value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PageRequest {
+    pub(crate) from: Position,
+    pub(crate) last: Slot,
+}
+
+/// Returns the view whose pieces are the pages of a map. `hot` has the recently read keys, if they are tracked.
+/// `base_versions` has, for each slot range, the version up to which the base backup already contains the entries.
+pub(super) fn view(
+    group: GroupId,
+    map: TtlMap,
+    hot: Option<HotKeys>,
+    base_versions: Vec<SavedSlots>,
+) -> FrozenView {
+    let mut writer = PageWriter::new(chunk_bytes());
+    let encode = move |data: &Frozen, cursor: Bytes| {
+        let PageRequest { from, last } = wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
+        let Frozen::Map(map) = data else { return Err(malformed_piece(DecodeError::Invalid("checkpoint"))) };
+        let is_hot = |position| hot.as_ref().is_some_and(|hot| hot.has(position));
+        let page = writer.page(map, from, last, |slot| base_version(&base_versions, slot), is_hot);
+        Ok(wire::encode(|out| {
+            put_value(out, &(page.next, page.keys));
+            put_bytes(out, &page.records);
+        }))
+    };
+    FrozenView::new(Purpose::Backup, group, Frozen::Map(Box::new(map)), encode)
+}
+
+/// Returns the version up to which the base backup contains a slot's entries, or 0.
+fn base_version(base_versions: &[SavedSlots], slot: Slot) -> u64 {
+    let at = base_versions.partition_point(|slots| slots.last < slot);
+    base_versions.get(at).filter(|slots| slots.first <= slot).map_or(0, |slots| slots.version)
+}
+
+pub(super) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
+    let (next, keys) = input.value()?;
+    Ok(BackupPage { next, keys, records: input.bytes()? })
+}

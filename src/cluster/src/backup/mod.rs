@@ -1,0 +1,369 @@
+//! Streams a consistent, point-in-time backup of the whole cluster.
+//!
+//! 1. **Checkpoint.** Each group's leader keeps a frozen view of its map, which is cheap because maps are
+//!    copy-on-write. New cross-group transactions are paused meanwhile.
+//! 2. **Validate.** If a cross-group transaction committed or slots migrated after a group's checkpoint, the
+//!    checkpoints may contain only part of that change, so they are discarded and retaken. This check alone
+//!    guarantees consistency; the pause only makes it likely to pass.
+//! 3. **Read.** Pages are streamed in slot order, one group at a time.
+
+mod checkpoint;
+mod location_test;
+mod schedule;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use checkpoint::{PageRequest, page};
+use futures_util::future::{join_all, try_join_all};
+use quorate_base::key::NUMBERED_NAMESPACES;
+use quorate_base::slot::{SLOTS, Slot};
+use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{LeadershipProof, ReadIndexError, wire};
+use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
+use quorate_node::meta_group::functions::Functions;
+use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::metadata::random_id;
+use quorate_node::routing::Requests;
+use quorate_node::routing::view_reader::{ViewReader, malformed_piece};
+use quorate_node::rpc::json;
+use quorate_node::storage::{FrozenViews, Storage};
+use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
+use quorate_state::map::Position;
+use quorate_util::clock::wall_ms;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::backup_repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
+use crate::limits::{
+    BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, CHECKPOINT_KEEP_ALIVE_INTERVAL, TXNS_PAUSE_MAX,
+    TXNS_PAUSE_MIN,
+};
+use crate::operations::Operations;
+
+pub(crate) use checkpoint::CheckpointInfo;
+
+/// The most log entries that an idle node writes while one page is read. More than this indicates client
+/// load.
+const IDLE_ENTRIES_MAX: u64 = 2;
+
+/// A checkpoint of every group. Dropping it releases the checkpoints on all nodes.
+struct ClusterCheckpoint {
+    backups: Arc<Backups>,
+    groups: BTreeMap<GroupId, CheckpointInfo>,
+    views: BTreeMap<GroupId, ViewReader>,
+}
+
+/// The frames of a backup.
+#[derive(Debug)]
+pub struct BackupStream {
+    writer: BackupWriter,
+    /// The backup's header frame, until the stream has returned it.
+    head: Option<Bytes>,
+    pages: Option<mpsc::Receiver<Result<BackupPage>>>,
+    keys: u64,
+}
+
+impl BackupStream {
+    /// Returns the next frame, or `None` after the last one. If the backup fails, the last frame contains the
+    /// error.
+    pub async fn next(&mut self) -> Option<Bytes> {
+        if let Some(head) = self.head.take() {
+            return Some(self.writer.frame(&BackupFrame::Head(head)));
+        }
+        let frame = match self.pages.as_mut()?.recv().await {
+            Some(Ok(page)) => {
+                self.keys += page.keys;
+                BackupFrame::Page(page.records)
+            }
+            Some(Err(error)) => {
+                self.pages = None;
+                BackupFrame::Failure(json(&error))
+            }
+            None => {
+                self.pages = None;
+                BackupFrame::End(json(&BackupEnd { keys: self.keys }))
+            }
+        };
+        Some(self.writer.frame(&frame))
+    }
+}
+
+/// Takes backups, on request or on a schedule.
+pub struct Backups {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    functions: Arc<Functions>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        functions: Arc<Functions>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+    ) -> Self {
+        Self { storage, requests, metadata, functions, admin, operations }
+    }
+
+    /// Starts a backup, which is incremental if `since` is the header of a full backup.
+    ///
+    /// # Errors
+    /// If a group has no leader, or the base backup comes from another cluster.
+    pub async fn start(
+        self: &Arc<Self>,
+        since: Option<BackupHead>,
+        deadline: Instant,
+    ) -> Result<BackupStream> {
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        if let Some(since) = &since {
+            check_base(since, &metadata.cluster_id)?;
+        }
+        let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
+        let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
+        let checkpoint = self.checkpoint(base_versions, deadline).await?;
+        let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
+        // The number of a deleted namespace may belong to another namespace in the cluster that restores this.
+        let numbered =
+            metadata.settings.keys().filter(|id| **id < NUMBERED_NAMESPACES).map(|id| (*id, id.to_string()));
+        let namespaces = numbered.chain(named).map(|(id, name)| {
+            (id, SavedNamespace { name, settings: metadata.settings.get(&id).cloned().unwrap_or_default() })
+        });
+        let head = BackupHead {
+            id: random_id(),
+            cluster_id: metadata.cluster_id.clone(),
+            taken_ms: wall_ms(),
+            based_on: since.map(|since| since.id),
+            stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
+            namespaces: namespaces.collect(),
+            libraries: libraries
+                .all()
+                .map(|(namespace, library)| SavedLibrary {
+                    namespace,
+                    code: BASE64_STANDARD.encode(&library.code),
+                })
+                .collect(),
+            versions: checkpoint
+                .spans()
+                .into_iter()
+                .map(|(first, last, group)| SavedSlots {
+                    first,
+                    last,
+                    version: checkpoint.groups[&group].version,
+                })
+                .collect(),
+        };
+        let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
+        tokio::spawn(async move { checkpoint.read(&pages).await });
+        let (writer, head) = (BackupWriter::default(), Some(json(&head)));
+        Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
+    }
+
+    /// Checkpoints all groups, retrying until no cross-group transaction is only partly included.
+    async fn checkpoint(
+        self: &Arc<Self>,
+        base_versions: &[SavedSlots],
+        deadline: Instant,
+    ) -> Result<ClusterCheckpoint> {
+        let mut pause = TXNS_PAUSE_MIN;
+        loop {
+            self.pause_txns(pause).await;
+            let checkpoint = self.try_checkpoint(base_versions, deadline).await?;
+            if checkpoint.is_consistent().await? {
+                return Ok(checkpoint);
+            }
+            if Instant::now() + ROUTE_PAUSE >= deadline {
+                let detail =
+                    "backup timed out waiting for cross-group transactions or slot migrations; retry";
+                return Err(Error::of_read(ErrorKind::Timeout, detail));
+            }
+            pause = (pause * 2).min(TXNS_PAUSE_MAX);
+            sleep(ROUTE_PAUSE).await;
+        }
+    }
+
+    /// Pauses new cross-group transactions on all nodes. Best effort: a node that misses the request keeps
+    /// running them.
+    async fn pause_txns(&self, pause: Duration) {
+        let request = AdminRequest::PauseTxns { ms: pause.as_millis() as u64 };
+        let nodes: Vec<NodeId> =
+            self.metadata.get().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
+        let requests = nodes.into_iter().map(|node| self.admin.call_node::<()>(node, &request, pause));
+        drop(join_all(requests).await);
+    }
+
+    async fn try_checkpoint(
+        self: &Arc<Self>,
+        base_versions: &[SavedSlots],
+        deadline: Instant,
+    ) -> Result<ClusterCheckpoint> {
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let requests = metadata.groups.keys().map(async |&group| {
+            let id = FrozenViews::new_id();
+            let request = AdminRequest::Checkpoint { group, id, base_versions: base_versions.to_vec() };
+            let info: CheckpointInfo = self.admin.call_leader(group, &request, deadline).await?;
+            let mut view = self.requests.view_reader(info.node, id);
+            view.is_bulk = true;
+            Ok::<_, Error>(((group, info), (group, view)))
+        });
+        // All requests finish, so that every checkpoint is released if one fails.
+        let taken: Result<Vec<_>> = join_all(requests).await.into_iter().collect();
+        let (groups, views) = taken.map_err(Error::without_outcome)?.into_iter().unzip();
+        Ok(ClusterCheckpoint { backups: self.clone(), groups, views })
+    }
+
+    /// Checkpoints a group that this node leads.
+    pub(crate) async fn checkpoint_local(
+        &self,
+        group: GroupId,
+        id: u64,
+        base_versions: Vec<SavedSlots>,
+    ) -> Result<CheckpointInfo> {
+        let replica = self.storage.replica(group)?;
+        replica
+            .reads()
+            .confirm(LeadershipProof::Quorum)
+            .await
+            .map_err(|error| not_leader_error(group, error))?;
+        let map = replica.map().read().frozen_view();
+        // The next incremental backup relies on these versions, so they must survive a power loss: force a
+        // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
+        // backed up.
+        if self.metadata.get().is_none_or(|metadata| metadata.defers_syncs()) {
+            replica.reads().tick().await.map_err(|error| not_leader_error(group, error))?;
+        }
+        let view = CheckpointInfo {
+            node: self.storage.id,
+            slots: map.owned().1.spans(),
+            version: map.version(),
+            keys: map.stats().keys,
+        };
+        self.storage
+            .views
+            .insert(id, checkpoint::view(group, map, replica.quotas().hot_keys(), base_versions))?;
+        Ok(view)
+    }
+
+    /// Returns whether a group that this node leads has no undecided cross-group transaction, and has
+    /// committed none since `version`.
+    pub(crate) async fn is_settled_since(&self, group: GroupId, version: u64) -> Result<bool> {
+        let replica = self.storage.replica(group)?;
+        replica
+            .reads()
+            .confirm(LeadershipProof::Quorum)
+            .await
+            .map_err(|error| not_leader_error(group, error))?;
+        let map = replica.map().read();
+        Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
+    }
+
+    async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {
+        if self.storage.is_draining() {
+            return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
+        }
+        wire::decode(self.requests.read_view(view, &request).await?, page).map_err(malformed_piece)
+    }
+}
+
+fn check_base(since: &BackupHead, cluster_id: &str) -> Result<()> {
+    let refused = |detail: &str| Err(Error::of_read(ErrorKind::Conflict, detail));
+    if since.versions.iter().any(|slots| slots.first.max(slots.last) >= SLOTS) {
+        return Err(Error::of_read(
+            ErrorKind::BadRequest,
+            format!("invalid base backup: slots must be between 0 and {}", SLOTS - 1),
+        ));
+    }
+    if since.based_on.is_some() {
+        return refused("the base of an incremental backup must be a full backup");
+    }
+    if since.cluster_id != cluster_id {
+        return refused("the base backup comes from another cluster; take a full backup");
+    }
+    Ok(())
+}
+
+fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
+    let hint = if let ReadIndexError::NotLeader(hint) = error { hint } else { None };
+    Error { leader: hint, ..Error::not_applied(ErrorKind::NoLeader, error.to_string()) }.group(group)
+}
+
+impl ClusterCheckpoint {
+    /// Returns the slot ranges of all groups, sorted by slot.
+    fn spans(&self) -> Vec<(Slot, Slot, GroupId)> {
+        let mut spans = Vec::new();
+        for (&group, info) in &self.groups {
+            spans.extend(info.slots.iter().map(|&(first, last)| (first, last, group)));
+        }
+        spans.sort_by_key(|(first, ..)| *first);
+        spans
+    }
+
+    /// Returns whether every slot has exactly one owner and no cross-group transaction is only partly
+    /// included.
+    async fn is_consistent(&self) -> Result<bool> {
+        let mut next = 0;
+        for (first, last, _) in self.spans() {
+            if first != next {
+                return Ok(false);
+            }
+            next = last + 1;
+        }
+        let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
+        let requests = self.groups.iter().map(async |(&group, checkpoint)| {
+            let request = AdminRequest::SettledSince { group, version: checkpoint.version };
+            self.backups.admin.call_leader::<bool>(group, &request, deadline).await
+        });
+        let settled = try_join_all(requests).await.map_err(Error::without_outcome)?;
+        Ok(next == SLOTS && settled.into_iter().all(|is_settled| is_settled))
+    }
+
+    /// Reads an empty range of slots from the checkpoints of the other groups, so that they do not expire while a large
+    /// group is being read. A failure shows when their own pages are read.
+    async fn keep_others_alive(&self, current: GroupId) {
+        let mut requests = Vec::new();
+        for (&group, view) in &self.views {
+            if group != current {
+                let request = PageRequest { from: Position::start_of(1), last: 0 };
+                requests.push(self.backups.checkpoint_page(view, request));
+            }
+        }
+        drop(join_all(requests).await);
+    }
+
+    /// Sends all pages in order of slot.
+    async fn read(self, pages: &mpsc::Sender<Result<BackupPage>>) {
+        let mut kept_alive_at = Instant::now();
+        for (first, last, group) in self.spans() {
+            let mut from = Some(Position::start_of(first));
+            while let Some(start) = from {
+                if kept_alive_at.elapsed() >= CHECKPOINT_KEEP_ALIVE_INTERVAL {
+                    self.keep_others_alive(group).await;
+                    kept_alive_at = Instant::now();
+                }
+                let request = PageRequest { from: start, last };
+                let (started, before) = (Instant::now(), self.backups.storage.entries_written());
+                let page = self.backups.checkpoint_page(&self.views[&group], request).await;
+                from = page.as_ref().ok().and_then(|page| page.next);
+                if pages.send(page).await.is_err() {
+                    return;
+                }
+                // Throttle the backup while clients are writing.
+                if self.backups.storage.entries_written() > before + IDLE_ENTRIES_MAX {
+                    sleep(started.elapsed() * BACKUP_THROTTLE_FACTOR).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Scheduled backups. The meta group's leader takes them, and every node uses the same destination.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::metadata::META_GROUP;
+use quorate_node::metadata::backup_schedule::BackupSchedule;
+use quorate_util::clock::wall_ms;
+use tokio::time::{Instant, sleep};
+
+use super::Backups;
+use crate::backup_repository::{
+    BackupResult, BackupStorage, BackupStorageError, SavedBackup, check_schedule, expired, save,
+};
+use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_ERROR_CHARS_MAX};
+
+impl Backups {
+    pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
+        let mut pause = BACKUP_CHECK_INTERVAL;
+        loop {
+            sleep(std::mem::replace(&mut pause, BACKUP_CHECK_INTERVAL)).await;
+            if !self.storage.leads(META_GROUP) || self.storage.is_draining() {
+                continue;
+            }
+            let Some(schedule) = self.metadata.get().and_then(|metadata| metadata.backups.clone()) else {
+                continue;
+            };
+            if !schedule.is_due(wall_ms()) {
+                continue;
+            }
+            let started_ms = wall_ms();
+            let (taken_ms, result) = match self.take_backup(&schedule).await {
+                Ok(saved) => {
+                    tracing::info!(name = saved.name, bytes = saved.bytes, keys = saved.keys, "backup taken");
+                    let deleted = self.delete_expired(&schedule).await;
+                    (Some(started_ms), deleted.map_err(|error| format!("cannot delete old backups: {error}")))
+                }
+                Err(error) => (None, Err(error.to_string())),
+            };
+            let error = result.err().map(|reason| one_line(&format!("node {}: {reason}", self.storage.id)));
+            if let Err(error) = self.record_attempt(&schedule, taken_ms, error.as_deref()).await {
+                tracing::warn!(%error, "failed to record the result of the backup; it will be repeated");
+                pause = BACKUP_RETRY_PAUSE;
+            }
+            if let Some(error) = error {
+                let operation = self.operations.create("backup", None, None);
+                self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, error))).await;
+            }
+        }
+    }
+
+    async fn take_backup(self: &Arc<Self>, schedule: &BackupSchedule) -> BackupResult<SavedBackup> {
+        let destination = BackupStorage::new(&schedule.location)?;
+        let cluster_id = self.storage.cluster_id().unwrap_or_default();
+        // A directory that does not exist yet contains no backups.
+        let all = destination.list().await.unwrap_or_default();
+        let full =
+            all.iter().rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
+        let since = full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
+        let backup_stream =
+            self.start(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
+        let frames =
+            stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
+        save(&destination, Box::pin(frames)).await
+    }
+
+    async fn delete_expired(&self, schedule: &BackupSchedule) -> BackupResult<()> {
+        let destination = BackupStorage::new(&schedule.location)?;
+        let cluster_id = self.storage.cluster_id().unwrap_or_default();
+        let all = destination.list().await?;
+        // Newest first, so that an interruption leaves no incremental backup without its full backup.
+        let mut old = expired(&all, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms());
+        old.reverse();
+        for backup in old {
+            destination.remove(&backup.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the result of an attempt, unless the destination has changed since. `taken_ms` is the start time
+    /// of the backup, if it was written.
+    async fn record_attempt(
+        &self,
+        schedule: &BackupSchedule,
+        taken_ms: Option<u64>,
+        error: Option<&str>,
+    ) -> Result<()> {
+        let failed_ms = error.is_some().then(wall_ms);
+        self.metadata
+            .update(|metadata| match &mut metadata.backups {
+                Some(current) if current.location == schedule.location => {
+                    current.last_ms = taken_ms.or(current.last_ms);
+                    current.failed_ms = failed_ms;
+                    current.error = error.map(str::to_owned);
+                    Ok(MetadataChange::Write(()))
+                }
+                _ => Ok(MetadataChange::Keep(())),
+            })
+            .await
+    }
+
+    /// Sets or clears the backup schedule.
+    ///
+    /// # Errors
+    /// If the schedule is invalid, or a node cannot write, list, read and delete files in its location.
+    pub async fn set_schedule(&self, mut schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
+        if let Some(schedule) = &mut schedule {
+            check_schedule(schedule).map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            schedule.untested_nodes = self.test_location(&schedule.location).await?;
+        }
+        let now_ms = wall_ms();
+        self.metadata
+            .update(|metadata| {
+                let current = metadata.backups.take();
+                metadata.backups = schedule.clone().map(|new| {
+                    let same = current.filter(|current| current.location == new.location).unwrap_or_default();
+                    // The location has just passed its test, so a failed backup is retried without a pause.
+                    BackupSchedule {
+                        since_ms: same.since_ms.or(Some(now_ms)),
+                        last_ms: same.last_ms,
+                        failed_ms: None,
+                        error: None,
+                        ..new
+                    }
+                });
+                Ok(MetadataChange::Write(metadata.backups.clone()))
+            })
+            .await
+    }
+
+    /// Returns the backup schedule, from the local copy of the cluster metadata.
+    pub fn schedule(&self) -> Option<BackupSchedule> {
+        self.metadata.get()?.backups.clone()
+    }
+}
+
+/// Shortens an error, which may quote a whole response of an object store.
+fn one_line(error: &str) -> String {
+    error.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(BACKUP_ERROR_CHARS_MAX).collect()
+}

@@ -1,0 +1,120 @@
+//! Backup storage: writing, listing and reading backups in a directory or an S3 bucket.
+//!
+//! A node produces the backup stream. The CLI, or a node that executes the backup schedule, writes it to a
+//! [`BackupStorage`].
+
+mod local;
+mod reader;
+#[cfg(feature = "s3")]
+mod s3;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::collections::BTreeMap;
+
+use quorate_base::key::NamespaceId;
+use quorate_base::slot::Slot;
+use quorate_common::namespace::NamespaceSettings;
+use serde::{Deserialize, Serialize};
+
+pub use reader::{BackupKeys, OpenBackup};
+pub use storage::{BackupStorage, DamagedBackup, StoredBackup, check_schedule};
+pub use writer::{SavedBackup, expired, save, save_observed};
+
+/// Why a backup cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupStorageError {
+    /// The directory or bucket cannot be used.
+    #[error("{0}")]
+    Storage(String),
+    /// A backup is damaged, or the file is not a backup.
+    #[error("{name}: {reason}")]
+    Damaged {
+        /// The backup's name.
+        name: String,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The cluster failed to produce the backup.
+    #[error("the cluster could not complete the backup: {0}")]
+    Cluster(String),
+}
+
+impl From<std::io::Error> for BackupStorageError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Storage(error.to_string())
+    }
+}
+
+pub(crate) type BackupResult<T> = Result<T, BackupStorageError>;
+
+/// The header of a backup: its first frame.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupHead {
+    /// The backup's random id.
+    pub id: String,
+    /// The id of the source cluster.
+    pub cluster_id: String,
+    /// The point in time of the backup, as Unix time in ms.
+    pub taken_ms: u64,
+    /// For an incremental backup, the id of the full backup that contains its unchanged keys. `None` for a
+    /// full backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub based_on: Option<String>,
+    /// The number of keys that the cluster stored at that time, for progress reports. The backup may contain
+    /// fewer, because it omits expired keys.
+    #[serde(default)]
+    pub stored_keys: u64,
+    /// The namespaces, by the ids that the keys use.
+    pub namespaces: BTreeMap<NamespaceId, SavedNamespace>,
+    /// All function libraries, even in an incremental backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub libraries: Vec<SavedLibrary>,
+    /// The versions of all slots, as sorted ranges that cover each slot once.
+    pub versions: Vec<SavedSlots>,
+}
+
+/// A range of slots that belonged to one group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SavedSlots {
+    /// The first slot.
+    #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 16383))]
+    pub first: Slot,
+    /// The last slot, inclusive.
+    #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 16383))]
+    pub last: Slot,
+    /// The highest version of any entry in these slots.
+    pub version: u64,
+}
+
+/// A function library as recorded in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SavedLibrary {
+    /// The namespace that owns the library. It is 0 for the libraries that the numbered databases share.
+    #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 65535))]
+    pub namespace: NamespaceId,
+    /// The library's code, in base64.
+    pub code: String,
+}
+
+/// A namespace as recorded in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SavedNamespace {
+    /// The namespace's name.
+    pub name: String,
+    /// The namespace's settings.
+    pub settings: NamespaceSettings,
+}
+
+/// The last frame of a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupEnd {
+    /// The total number of keys, including the unchanged ones in the base backup.
+    pub keys: u64,
+}

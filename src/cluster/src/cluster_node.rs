@@ -1,0 +1,157 @@
+//! The handle to a running node and its control plane.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::error::Result;
+use quorate_common::trace::SlowRequest;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::Node;
+use quorate_node::deadline::millis_until;
+use tokio::time::Instant;
+
+use crate::admin_requests::AdminRequest;
+use crate::backup::Backups;
+use crate::control_plane::ControlPlane;
+use crate::health::key_stats::KeyReports;
+use crate::health::metrics_history::MetricsHistory;
+use crate::health::status::Status;
+use crate::limits::SLOW_LOG_TIMEOUT;
+use crate::membership::Membership;
+use crate::membership::bootstrap::Bootstrap;
+use crate::migration::Migration;
+use crate::operations::Operations;
+use crate::rebalance::Rebalancer;
+use crate::sentinel::Sentinel;
+use crate::shutdown::StopError;
+
+/// A [`Node`] and its control plane. It dereferences to the node, which serves reads and writes. Clones are cheap and refer
+/// to the same node.
+#[derive(Clone)]
+pub struct ClusterNode {
+    pub(crate) control: Arc<ControlPlane>,
+}
+
+impl fmt::Debug for ClusterNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterNode({})", self.id())
+    }
+}
+
+impl Deref for ClusterNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.control.node
+    }
+}
+
+impl ClusterNode {
+    /// Transfers all leaderships, stops every group and flushes the log. The node serves no requests
+    /// afterwards.
+    pub async fn shutdown(&self) {
+        if let Err(error) = self.shutdown_by(Instant::now() + 2 * REQUEST_TIMEOUT_MAX).await {
+            tracing::error!(%error, "the node did not shut down cleanly");
+        }
+    }
+
+    /// Like [`Self::shutdown`], but waits only until `deadline`.
+    ///
+    /// # Errors
+    /// If a component is still running at the deadline. The error names it.
+    pub async fn shutdown_by(&self, deadline: Instant) -> std::result::Result<(), StopError> {
+        self.control.stop_by(deadline).await
+    }
+
+    /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
+    pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
+        self.control.metadata.check_group(group)?;
+        let timeout_ms = millis_until(deadline);
+        let request = AdminRequest::Snapshot { group, timeout_ms };
+        self.control.admin.call_leader(group, &request, deadline).await
+    }
+
+    /// Returns whether this node has been able to serve none of the data groups for the request timeout.
+    pub fn is_unavailable(&self) -> bool {
+        self.control.availability.is_unavailable()
+    }
+
+    /// Returns the component that reports the state of this node and of the cluster.
+    pub fn status(&self) -> &Status {
+        &self.control.status
+    }
+
+    /// Returns the component that chooses and reports the Sentinel master.
+    pub fn sentinel(&self) -> &Sentinel {
+        &self.control.sentinel
+    }
+
+    /// Returns the component that bootstraps or joins a cluster.
+    pub fn bootstrap(&self) -> &Arc<Bootstrap> {
+        &self.control.bootstrap
+    }
+
+    /// Returns the component that changes cluster nodes, replicas and leaders.
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.control.membership
+    }
+
+    /// Returns the component that migrates slots, and adds and removes groups.
+    pub fn migration(&self) -> &Arc<Migration> {
+        &self.control.migration
+    }
+
+    /// Returns the automatic rebalancer.
+    pub fn rebalancer(&self) -> &Rebalancer {
+        &self.control.rebalancer
+    }
+
+    /// Returns the records of admin operations.
+    pub fn operations(&self) -> &Operations {
+        &self.control.operations
+    }
+
+    /// Returns the component that takes and schedules backups.
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.control.backups
+    }
+
+    /// Returns the metrics history.
+    pub fn history(&self) -> &MetricsHistory {
+        &self.control.history
+    }
+
+    /// Returns the reports of hot and big keys.
+    pub fn key_reports(&self) -> &KeyReports {
+        &self.control.key_reports
+    }
+
+    /// Returns the latest slow requests of all nodes, newest first, and the nodes that did not respond.
+    ///
+    /// # Errors
+    /// Fails if this node has not joined a cluster.
+    pub async fn cluster_slow_log(&self) -> Result<(Vec<SlowRequest>, Vec<NodeId>)> {
+        let metadata = self.control.requests.require_metadata()?;
+        let admin = &self.control.admin;
+        let request = AdminRequest::SlowLog;
+        let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
+        let mut calls = Vec::with_capacity(nodes.len());
+        for &node in &nodes {
+            calls.push(admin.call_node::<Vec<SlowRequest>>(node, &request, SLOW_LOG_TIMEOUT));
+        }
+        let responses = join_all(calls).await;
+        let mut requests = Vec::new();
+        let mut unreachable = Vec::new();
+        for (node, response) in nodes.into_iter().zip(responses) {
+            match response {
+                Ok(of_node) => requests.extend(of_node),
+                Err(_) => unreachable.push(node),
+            }
+        }
+        requests.sort_by_key(|request| std::cmp::Reverse(request.entry.at_ms));
+        Ok((requests, unreachable))
+    }
+}

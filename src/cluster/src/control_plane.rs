@@ -1,0 +1,287 @@
+//! ControlPlane management, composed of components that own their state. Each uses only components created before
+//! it in [`ControlPlane::new`]. The only exception is an admin request, which may address this node.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate_common::api_types::NodeSpec;
+use quorate_node::Node;
+use quorate_node::deadline::deadline_in;
+use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::routing::Requests;
+use quorate_node::storage::Storage;
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use crate::admin::{AdminClient, AdminHandler, json_response};
+use crate::admin_requests::{AdminRequest, JsonResponse};
+use crate::backup::Backups;
+use crate::health::availability::Availability;
+use crate::health::key_stats::KeyReports;
+use crate::health::metrics_history::MetricsHistory;
+use crate::health::resource_monitor::NodeMonitor;
+use crate::health::status::Status;
+use crate::leader_discovery::LeaderDiscovery;
+use crate::limits::{SLOW_LOG_SHARED_MAX, TXNS_PAUSE_MAX};
+use crate::load_stats::GroupLoads;
+use crate::membership::address_discovery::AddressDiscovery;
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::replica_gc::ReplicaGc;
+use crate::membership::{Membership, change_error};
+use crate::migration::Migration;
+use crate::operations::Operations;
+use crate::quotas::Quotas;
+use crate::rebalance::Rebalancer;
+use crate::reconcile::Reconciler;
+use crate::sentinel::Sentinel;
+
+/// The components that manage the cluster on this node.
+pub(crate) struct ControlPlane {
+    pub(crate) node: Node,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    /// The background tasks, which are aborted when the node stops.
+    pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) addresses: Arc<AddressDiscovery>,
+    pub(crate) replica_gc: Arc<ReplicaGc>,
+    pub(crate) migration: Arc<Migration>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
+    pub(crate) reconciler: Arc<Reconciler>,
+    pub(crate) leaders: Arc<LeaderDiscovery>,
+    pub(crate) monitor: Arc<NodeMonitor>,
+    pub(crate) history: Arc<MetricsHistory>,
+    pub(crate) key_reports: KeyReports,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) availability: Arc<Availability>,
+    pub(crate) status: Arc<Status>,
+    pub(crate) sentinel: Arc<Sentinel>,
+    pub(crate) backups: Arc<Backups>,
+}
+
+impl ControlPlane {
+    pub(crate) fn new(node: Node, me: NodeSpec) -> Arc<Self> {
+        let storage = node.storage().clone();
+        let requests = node.requests().clone();
+        let metadata = node.metadata_store().clone();
+        let tasks = Arc::new(Mutex::default());
+        let loads = Arc::new(GroupLoads::default());
+        let reconcile_soon = Arc::new(Notify::new());
+        Arc::new_cyclic(|this: &Weak<Self>| {
+            let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
+            let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
+            let membership = Arc::new(Membership::new(
+                storage.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+            ));
+            let bootstrap = Arc::new(Bootstrap::new(
+                storage.clone(),
+                metadata.clone(),
+                me.clone(),
+                reconcile_soon.clone(),
+                tasks.clone(),
+            ));
+            let addresses =
+                Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
+            let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
+            let migration = Arc::new(Migration::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+                membership.clone(),
+            ));
+            let rebalancer = Arc::new(Rebalancer::new(
+                storage.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+                membership.clone(),
+                migration.clone(),
+                loads.clone(),
+            ));
+            let reconciler = Arc::new(Reconciler {
+                storage: storage.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                operations: operations.clone(),
+                membership: membership.clone(),
+                bootstrap: bootstrap.clone(),
+                addresses: addresses.clone(),
+                replica_gc: replica_gc.clone(),
+                migration: migration.clone(),
+                rebalancer: rebalancer.clone(),
+                reconcile_soon: reconcile_soon.clone(),
+            });
+            let leaders = Arc::new(LeaderDiscovery {
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                loads: loads.clone(),
+            });
+            let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
+            let history = Arc::new(MetricsHistory::new(
+                storage.clone(),
+                requests.clone(),
+                admin.clone(),
+                loads.clone(),
+            ));
+            let key_reports =
+                KeyReports { storage: storage.clone(), requests: requests.clone(), admin: admin.clone() };
+            let quotas = Arc::new(Quotas {
+                node: node.clone(),
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+            });
+            let availability = Arc::new(Availability::new(storage.clone(), requests.clone(), admin.clone()));
+            let status = Arc::new(Status {
+                availability: availability.clone(),
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                me: me.clone(),
+                security: node.security().clone(),
+            });
+            let sentinel = Arc::new(Sentinel::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                status.clone(),
+            ));
+            let backups = Arc::new(Backups::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                node.functions().clone(),
+                admin.clone(),
+                operations.clone(),
+            ));
+            Self {
+                node,
+                tasks,
+                storage,
+                requests,
+                metadata,
+                admin,
+                operations,
+                membership,
+                bootstrap,
+                addresses,
+                replica_gc,
+                migration,
+                rebalancer,
+                reconciler,
+                leaders,
+                monitor,
+                history,
+                key_reports,
+                quotas,
+                availability,
+                status,
+                sentinel,
+                backups,
+            }
+        })
+    }
+
+    async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
+        match request {
+            AdminRequest::Node => json_response(&self.status.own_view()),
+            AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
+            AdminRequest::Reads { group, report } => {
+                self.storage.replica(group)?.quotas().record_remote_reads(report);
+                json_response(&())
+            }
+            AdminRequest::Frequencies { group, chunk } => {
+                json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
+            }
+            AdminRequest::PauseTxns { ms } => {
+                self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
+                json_response(&())
+            }
+            AdminRequest::Checkpoint { group, id, base_versions } => {
+                json_response(&self.backups.checkpoint_local(group, id, base_versions).await?)
+            }
+            AdminRequest::SettledSince { group, version } => {
+                json_response(&self.backups.is_settled_since(group, version).await?)
+            }
+            AdminRequest::TestBackupLocation { location, file } => {
+                json_response(&self.backups.test_location_local(&location, &file).await)
+            }
+            AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
+            AdminRequest::History { known } => json_response(&self.history.missing_from(&known)),
+            AdminRequest::SlowLog => json_response(&self.node.slow_log().last(SLOW_LOG_SHARED_MAX)),
+            AdminRequest::HotKeys => json_response(&self.key_reports.own_hot_keys()?),
+            AdminRequest::KeyAccesses { position } => json_response(&self.key_reports.own_accesses(position)),
+            AdminRequest::BigKeys { group, from, limit, bytes_min } => {
+                json_response(&self.key_reports.big_keys_step(group, from, limit, bytes_min)?)
+            }
+            AdminRequest::Led => json_response(&self.leaders.led_groups()),
+            AdminRequest::Group { group, digest } => {
+                json_response(&self.storage.replica(group)?.status().view(digest))
+            }
+            AdminRequest::GroupAtLeader { group } => {
+                json_response(&self.status.group_view(group, false).await?)
+            }
+            AdminRequest::LedGroup { group, digest } => {
+                json_response(&self.status.leader_view(group, digest)?)
+            }
+            AdminRequest::Change { group, change, reason } => {
+                json_response(&self.membership.change_group_local(group, change, reason).await?)
+            }
+            AdminRequest::MigrateSlots { group, to, slots } => {
+                json_response(&self.migration.migrate_slots_local(group, to, &slots).await?)
+            }
+            AdminRequest::Rebalance { replication_factor } => {
+                json_response(&self.rebalancer.rebalance_view(replication_factor).await?)
+            }
+            AdminRequest::Undoes { group, node, is_added } => {
+                json_response(&self.rebalancer.undoes(group, node, is_added).await?)
+            }
+            AdminRequest::Transfer { group, to, timeout_ms } => {
+                self.monitor.check_transferee(group, to).await?;
+                let moved =
+                    self.storage.replica(group)?.members().transfer_to(to, deadline_in(timeout_ms)).await;
+                json_response(&moved.map_err(|error| change_error(group, error))?)
+            }
+            AdminRequest::Snapshot { group, timeout_ms } => {
+                let replica = self.storage.replica(group)?;
+                let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
+                let taken = replica.snapshots().take(deadline_in(timeout_ms)).await;
+                let last = taken.map_err(|error| change_error(group, error))?;
+                self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
+                json_response(&last)
+            }
+            AdminRequest::RemoveNode { node } => json_response(&self.membership.remove_node(node).await?),
+            AdminRequest::Excludes { group, node } => {
+                let excludes = self.storage.replica(group)?.members().excludes(node).await;
+                json_response(&excludes.map_err(|error| change_error(group, error))?)
+            }
+            AdminRequest::Retire { group } => {
+                self.replica_gc.retire(group).await;
+                json_response(&())
+            }
+        }
+    }
+}
+
+impl AdminHandler for ControlPlane {
+    fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse> {
+        Box::pin(self.dispatch(request))
+    }
+}

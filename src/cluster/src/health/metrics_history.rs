@@ -1,0 +1,314 @@
+//! One hour of metrics history for charts.
+//!
+//! Each node records its own periods and copies those of its peers, so the past does not change when a node
+//! fails, restarts or leaves. The history is kept in memory only.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use parking_lot::Mutex;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{HistoryView, PeriodView};
+use quorate_common::error::Result;
+use quorate_common::metrics::REQUEST_BUCKETS_US;
+use quorate_node::routing::Requests;
+use quorate_node::storage::Storage;
+use quorate_util::clock::wall_ms;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, KnownPeriods};
+use crate::limits::{
+    HISTORY_COPY_DELAY, HISTORY_COPY_REPLICAS_MAX, HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT,
+};
+use crate::load_stats::GroupLoads;
+
+const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
+
+/// What one node recorded for one period.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NodePeriod {
+    node: NodeId,
+    /// Everything but the key count, which cannot be summed over nodes.
+    metrics: PeriodView,
+    /// For each replica on the node: its group, whether it was the leader, and its key count.
+    replicas: Vec<(GroupId, bool, u64)>,
+}
+
+/// The metrics of the last hour.
+pub struct MetricsHistory {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
+    loads: Arc<GroupLoads>,
+    periods: Mutex<Periods>,
+}
+
+impl MetricsHistory {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        admin: Arc<AdminClient>,
+        loads: Arc<GroupLoads>,
+    ) -> Self {
+        Self { storage, requests, admin, loads, periods: Mutex::default() }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        join(self.record(), self.copy_from_peers()).await;
+    }
+
+    async fn record(&self) {
+        let mut before = self.sample();
+        loop {
+            let at_ms = end_of_period().await;
+            let now = self.sample();
+            let led = self.storage.data_groups().filter(|group| group.leads());
+            self.loads.end_period(led.map(|group| (group.id(), group.operations())));
+            let groups = self.storage.data_groups();
+            let replicas =
+                groups.map(|group| (group.id(), group.leads(), group.map().read().key_count())).collect();
+            let metrics = PeriodView { at_ms, ..since(&before, &now) };
+            self.periods.lock().add(vec![NodePeriod { node: self.storage.id, metrics, replicas }], at_ms);
+            before = now;
+        }
+    }
+
+    /// Queries one peer at a time, so that each period is transferred only once.
+    async fn copy_from_peers(&self) {
+        loop {
+            let at_ms = end_of_period().await;
+            tokio::time::sleep(HISTORY_COPY_DELAY).await;
+            let Ok(metadata) = self.requests.require_metadata() else { continue };
+            let peers: Vec<NodeId> =
+                metadata.nodes.keys().copied().filter(|node| *node != self.storage.id).collect();
+            for peer in peers {
+                let request = AdminRequest::History { known: self.periods.lock().known() };
+                let response = self.admin.call_node::<Vec<NodePeriod>>(peer, &request, VIEW_TIMEOUT).await;
+                if let Ok(periods) = response {
+                    self.periods.lock().add(periods, at_ms);
+                }
+            }
+            self.periods.lock().copied_until_ms = at_ms;
+        }
+    }
+
+    pub(crate) fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
+        self.periods.lock().missing_from(known)
+    }
+
+    /// Returns the last hour of history, summed over all nodes, including those that are down now.
+    pub fn last_hour(&self) -> Result<HistoryView> {
+        self.requests.require_metadata()?;
+        let periods = self.periods.lock().sums();
+        Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us: REQUEST_BUCKETS_US.to_vec(), periods })
+    }
+
+    /// Samples this node's counters and its memory use.
+    fn sample(&self) -> PeriodView {
+        let [hits, misses] = self.requests.lookups.counts();
+        PeriodView {
+            reads: hits + misses,
+            hits,
+            memory_bytes: self.storage.memory_bytes(),
+            ..self.requests.operations.sums()
+        }
+    }
+}
+
+/// Waits until a period ends, and returns that time in ms.
+///
+/// Periods are aligned to the wall clock so that they end simultaneously on all nodes. The wait lasts at least
+/// half a period, so that a small backward clock step cannot end the same period twice.
+async fn end_of_period() -> u64 {
+    let half_ms = PERIOD_MS / 2;
+    let left_ms = PERIOD_MS + half_ms - (wall_ms() + half_ms) % PERIOD_MS;
+    tokio::time::sleep(Duration::from_millis(left_ms)).await;
+    (wall_ms() + half_ms) / PERIOD_MS * PERIOD_MS
+}
+
+/// Returns the difference between two samples. Gauges keep their latest value.
+fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
+    PeriodView {
+        http: now.http - before.http,
+        resp: now.resp - before.resp,
+        failed: now.failed - before.failed,
+        reads: now.reads - before.reads,
+        hits: now.hits - before.hits,
+        latency: now.latency.iter().zip(&before.latency).map(|(now, before)| now - before).collect(),
+        ..now.clone()
+    }
+}
+
+/// The periods of all nodes, as far as this node has them.
+#[derive(Default)]
+struct Periods {
+    /// By node and by the end of the period.
+    nodes: BTreeMap<NodeId, BTreeMap<u64, NodePeriod>>,
+    /// The end of the latest period for which every peer was queried. Later sums would be incomplete.
+    copied_until_ms: u64,
+}
+
+impl Periods {
+    /// Adds periods, and drops those that are not within the hour before `now_ms` or the period after it.
+    fn add(&mut self, periods: Vec<NodePeriod>, now_ms: u64) {
+        for period in periods {
+            self.nodes.entry(period.node).or_default().insert(period.metrics.at_ms, period);
+        }
+        let first_ms = now_ms.saturating_sub((HISTORY_PERIODS as u64 - 1) * PERIOD_MS);
+        self.nodes.retain(|_, periods| {
+            periods.retain(|at_ms, _| (first_ms..=now_ms + PERIOD_MS).contains(at_ms));
+            !periods.is_empty()
+        });
+    }
+
+    fn known(&self) -> KnownPeriods {
+        let ranges = self.nodes.iter().filter_map(|(node, periods)| {
+            Some((*node, (*periods.first_key_value()?.0, *periods.last_key_value()?.0)))
+        });
+        ranges.collect()
+    }
+
+    /// Returns up to [`HISTORY_PERIODS`] periods outside the known ranges. Those next to a range come first, so
+    /// that a truncated response leaves no gap.
+    fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
+        let missing = self.nodes.iter().flat_map(|(node, periods)| {
+            let (first_ms, last_ms) = known.get(node).copied().unwrap_or_default();
+            periods.range(last_ms.saturating_add(1)..).chain(periods.range(..first_ms).rev())
+        });
+        let mut replicas = 0;
+        let fitting = missing.map(|(_, period)| period).take(HISTORY_PERIODS).take_while(|period| {
+            replicas += period.replicas.len();
+            replicas <= HISTORY_COPY_REPLICAS_MAX
+        });
+        fitting.cloned().collect()
+    }
+
+    /// Sums each period over all nodes, oldest first.
+    fn sums(&self) -> Vec<PeriodView> {
+        let mut by_time: BTreeMap<u64, Vec<&NodePeriod>> = BTreeMap::new();
+        for (at_ms, period) in self.nodes.values().flat_map(|periods| periods.range(..=self.copied_until_ms))
+        {
+            by_time.entry(*at_ms).or_default().push(period);
+        }
+        by_time.into_iter().map(|(at_ms, periods)| sum(at_ms, &periods)).collect()
+    }
+}
+
+fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
+    let mut sum = PeriodView { at_ms, keys: key_count(periods), ..PeriodView::default() };
+    for metrics in periods.iter().map(|period| &period.metrics) {
+        sum.http += metrics.http;
+        sum.resp += metrics.resp;
+        sum.failed += metrics.failed;
+        sum.reads += metrics.reads;
+        sum.hits += metrics.hits;
+        sum.memory_bytes += metrics.memory_bytes;
+        sum.latency.resize(sum.latency.len().max(metrics.latency.len()), 0);
+        sum.latency.iter_mut().zip(&metrics.latency).for_each(|(sum, count)| *sum += count);
+    }
+    sum
+}
+
+/// Counts the keys of each group once: on its leader, or on its largest replica if no leader reported.
+fn key_count(periods: &[&NodePeriod]) -> u64 {
+    let mut groups: BTreeMap<GroupId, (bool, u64)> = BTreeMap::new();
+    for &(group, leads, keys) in periods.iter().flat_map(|period| &period.replicas) {
+        let best = groups.entry(group).or_default();
+        *best = (leads, keys).max(*best);
+    }
+    groups.values().map(|(_, keys)| keys).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn period(at_ms: u64, count: u64) -> PeriodView {
+        PeriodView { at_ms, http: count, keys: count, latency: vec![count, 1], ..PeriodView::default() }
+    }
+
+    /// Records period `number` with one request and 100 keys in each of three groups. Node N leads group N.
+    fn record(periods: &mut Periods, node: NodeId, number: u64) {
+        let at_ms = number * PERIOD_MS;
+        let replicas = (1..=3).map(|group: GroupId| (group, NodeId::from(group) == node, 100)).collect();
+        periods.add(vec![NodePeriod { node, metrics: period(at_ms, 1), replicas }], at_ms);
+    }
+
+    fn recorded(node: NodeId, last: u64) -> Periods {
+        let mut periods = Periods::default();
+        (1..=last).for_each(|number| record(&mut periods, node, number));
+        periods
+    }
+
+    /// Returns the number of periods that were transferred.
+    fn copy(to: &mut Periods, from: &Periods, number: u64) -> usize {
+        let missing = from.missing_from(&to.known());
+        let count = missing.len();
+        to.add(missing, number * PERIOD_MS);
+        to.copied_until_ms = number * PERIOD_MS;
+        count
+    }
+
+    fn requests_and_keys(periods: &Periods) -> Vec<(u64, u64)> {
+        periods.sums().iter().map(|period| (period.http, period.keys)).collect()
+    }
+
+    #[test]
+    fn history_is_unchanged_when_a_node_fails_and_restarts() {
+        let [mut first, mut second, third] = [1, 2, 3].map(|node| recorded(node, 2));
+        assert_eq!(copy(&mut first, &second, 2) + copy(&mut first, &third, 2), 4);
+        assert_eq!(requests_and_keys(&first), [(3, 300), (3, 300)]);
+
+        // Node 3 is down, and its group has no leader yet.
+        record(&mut first, 1, 3);
+        record(&mut second, 2, 3);
+        assert_eq!(first.sums().len(), 2, "a period is omitted until the peers were queried");
+        assert_eq!(copy(&mut first, &second, 3), 1);
+        assert_eq!(requests_and_keys(&first), [(3, 300), (3, 300), (2, 300)]);
+
+        let mut restarted = Periods::default();
+        record(&mut restarted, 3, 4);
+        copy(&mut restarted, &first, 4);
+        assert_eq!(restarted.sums()[..3], first.sums()[..]);
+    }
+
+    #[test]
+    fn key_count_prefers_the_leader_to_a_stale_replica() {
+        let replica =
+            |leads, keys| NodePeriod { node: 1, metrics: period(0, 0), replicas: vec![(1, leads, keys)] };
+        assert_eq!(key_count(&[&replica(false, 9), &replica(true, 4), &replica(true, 4)]), 4);
+    }
+
+    #[test]
+    fn history_and_responses_are_limited_to_an_hour_of_periods() {
+        let last = HISTORY_PERIODS as u64 + 5;
+        let mut first = recorded(1, last);
+        assert_eq!(copy(&mut first, &recorded(2, last), last), HISTORY_PERIODS);
+        assert_eq!(first.sums().len(), HISTORY_PERIODS);
+        let mut joined = Periods::default();
+        assert_eq!([(); 3].map(|()| copy(&mut joined, &first, last)), [HISTORY_PERIODS, HISTORY_PERIODS, 0]);
+        assert_eq!(joined.sums(), first.sums());
+    }
+
+    #[test]
+    fn responses_have_fewer_periods_if_there_are_many_groups() {
+        let replicas = vec![(1, true, 1); HISTORY_COPY_REPLICAS_MAX / 2];
+        let large = |number: u64| NodePeriod {
+            node: 1,
+            metrics: period(number * PERIOD_MS, 1),
+            replicas: replicas.clone(),
+        };
+        let (mut first, mut joined) = (Periods::default(), Periods::default());
+        first.add((1..=3).map(large).collect(), 3 * PERIOD_MS);
+        assert_eq!([(); 3].map(|()| copy(&mut joined, &first, 3)), [2, 1, 0]);
+    }
+
+    #[test]
+    fn period_has_counter_deltas_and_latest_gauges() {
+        let expected = PeriodView { http: 3, latency: vec![3, 0], keys: 7, ..PeriodView::default() };
+        assert_eq!(since(&period(0, 4), &period(0, 7)), expected);
+    }
+}

@@ -1,0 +1,150 @@
+//! Monitors memory and disks. A leader polls its voters for their disk state and memory limit. If its own
+//! disk is full, it transfers leadership to a voter with free space.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_base::{GroupId, NodeId, blocking};
+use quorate_common::api_types::NodeView;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Group;
+use quorate_node::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL};
+use quorate_node::metadata::META_GROUP;
+use quorate_node::routing::Requests;
+use quorate_node::storage::Storage;
+use tokio::time::Instant;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::limits::{
+    LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
+    OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
+};
+
+pub(crate) struct NodeMonitor {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
+}
+
+impl NodeMonitor {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+        Self { storage, requests, admin }
+    }
+
+    /// Background task that polls the disk state and memory limit of the voters of groups led by this node.
+    pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
+        loop {
+            let led = self.storage.data_groups().filter(|group| group.leads());
+            let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.status().voters()).collect();
+            voters.remove(&self.storage.id);
+            let requests = voters.into_iter().map(async |node| {
+                let view: Result<NodeView> =
+                    self.admin.call_node(node, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
+                view.ok()
+            });
+            let seen: Vec<NodeView> = join_all(requests).await.into_iter().flatten().collect();
+            let full = seen.iter().filter(|view| view.disk_full.is_some()).map(|view| view.id);
+            self.requests.full_peers.learn(full.collect());
+            let known = seen.iter().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
+            self.requests.memory_max.lock().extend(known);
+            tokio::time::sleep(PEER_DISKS_INTERVAL).await;
+        }
+    }
+
+    /// While this node's disk is full, transfers each group it leads to a healthy voter with free space, so
+    /// that writes are accepted again. Skips groups in which most voters' disks are full, since a transfer
+    /// would not help. After `DISK_FULL_TRANSFERS_MAX` failures it stops trying for a group, until another node
+    /// has led it or this disk has had free space again.
+    pub(crate) async fn transfer_leaders_if_disk_full(&self) {
+        let disk = &self.storage.disk;
+        let full = disk.state().full.is_some();
+        let led: Vec<_> =
+            self.storage.replicas.all().into_iter().filter(|group| full && group.leads()).collect();
+        disk.keep_attempts(&led);
+        let due: Vec<_> = led.into_iter().filter(|group| disk.may_attempt(group.id())).collect();
+        if due.is_empty() {
+            return;
+        }
+        let nodes = self.admin.nodes_with_free_space().await;
+        join_all(due.iter().map(|group| self.transfer_to_one_of(group, &nodes))).await;
+    }
+
+    async fn transfer_to_one_of(&self, group: &Arc<Group>, nodes: &BTreeSet<NodeId>) {
+        if !self.requests.others_have_free_space(group) {
+            return;
+        }
+        let Some(transferee) = group.members().best_transferee(nodes) else { return };
+        self.storage.disk.count_attempt(group.id());
+        match group.members().transfer_to(transferee, Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT).await {
+            Ok(()) => tracing::info!(
+                group = group.id(),
+                transferee,
+                "transferred leadership because the disk is full"
+            ),
+            Err(error) => {
+                tracing::info!(group = group.id(), transferee, %error, "leadership transfer failed")
+            }
+        }
+    }
+
+    /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
+    pub(crate) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
+        if self.stays_impaired(transferee, &self.storage.replica(group)?.status().voters()).await {
+            let detail = format!(
+                "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
+                 names its broken or slow links"
+            );
+            return Err(Error::not_applied(ErrorKind::Conflict, detail).group(group));
+        }
+        let view: Result<NodeView> =
+            self.admin.call_node(transferee, &AdminRequest::Node, VIEW_TIMEOUT).await;
+        match view.ok().and_then(|view| view.disk_full) {
+            // The meta group accepts writes even if its leader's disk is full.
+            Some(why) if group != META_GROUP => {
+                let detail = format!("the disk of node {transferee} is full: {why}");
+                Err(Error::not_applied(ErrorKind::DiskFull, detail).group(group))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that has just
+    /// started or joined have not been probed yet.
+    async fn stays_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let deadline = Instant::now() + LINK_BROKEN_AFTER;
+        while voters.contains(&node) && self.storage.transport.connectivity().is_impaired(node, voters) {
+            if Instant::now() >= deadline {
+                return true;
+            }
+            tokio::time::sleep(OPERATION_POLL).await;
+        }
+        false
+    }
+
+    /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
+    /// full. It is separate from reconciliation, which may block on other nodes.
+    pub(crate) async fn watch_local(self: Arc<Self>) {
+        // The lowest resident memory outside maps and log since memory was last returned to the OS.
+        let mut overhead_min = u64::MAX;
+        loop {
+            self.storage.watch_replicas();
+            self.storage.close_diverged().await;
+            self.storage.check_views();
+            quorate_alloc::free_cached_blocks();
+            let used = self.storage.measure_memory();
+            let overhead =
+                quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
+            overhead_min = overhead_min.min(overhead);
+            if overhead - overhead_min
+                >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX)
+            {
+                overhead_min = u64::MAX;
+                blocking::spawn(quorate_alloc::trim);
+            }
+            self.transfer_leaders_if_disk_full().await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! Reports the state of this node and of the cluster: nodes, groups, readiness and topology.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::slot::Slot;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::*;
+use quorate_common::error::{Error, Result};
+use quorate_common::metrics::Scrape;
+use quorate_common::namespace::EvictionPolicy;
+use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_group::{ChangeError, Group};
+use quorate_net::limits::ROUND_TRIP_SLOW_MS;
+use quorate_net::tls::Security;
+use quorate_net::transport::{Health, PeerLink, PeerState, Route};
+use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
+use quorate_node::routing::Requests;
+use quorate_node::storage::Storage;
+use quorate_util::clock;
+use tokio::time::Instant;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::health::availability::Availability;
+use crate::limits::{LINK_BROKEN_AFTER, VIEW_TIMEOUT};
+use crate::membership::change_error;
+
+/// Reports the state of this node and of the cluster.
+pub struct Status {
+    pub(crate) availability: Arc<Availability>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    /// This node's advertised addresses.
+    pub(crate) me: NodeSpec,
+    pub(crate) security: Security,
+}
+
+impl Status {
+    pub(crate) fn own_view(&self) -> NodeView {
+        let groups = self.storage.replicas.all();
+        let disk = self.storage.disk.state();
+        NodeView {
+            id: self.storage.id,
+            http: self.me.http.clone(),
+            peer: self.me.peer.clone(),
+            zone: self.me.zone.clone(),
+            state: if self.storage.is_draining() { "stopping" } else { "active" }.into(),
+            version: quorate_node::VERSION.into(),
+            leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
+            replicas: Some(groups.len() as u32),
+            memory_bytes: Some(self.storage.memory_bytes()),
+            memory_max_bytes: Some(self.storage.config.memory_max),
+            evicts: self.evicts(),
+            disk_bytes: Some(self.disk_bytes()),
+            disk_free_bytes: disk.free_bytes,
+            repairing: self.storage.replicas.repairs().into_iter().map(|need| need.group).collect(),
+            diverged: self.storage.replicas.diverged().into_keys().collect(),
+            leaderless: groups
+                .iter()
+                .filter(|group| group.status().leader().is_none())
+                .map(|group| group.id())
+                .collect(),
+            impaired_links: self.impaired_links(),
+            disk_full: disk.full,
+            clock_ms: Some(clock::wall_ms()),
+            certificate_expires_ms: self.security.expires_ms(),
+            seen: None,
+        }
+    }
+
+    /// Returns the direct links from this node that are broken or slow.
+    fn impaired_links(&self) -> Vec<LinkView> {
+        let transport = &self.storage.transport;
+        let mut impaired = Vec::new();
+        for (to, PeerLink { route, direct_ms, round_trip_ms }) in transport.links() {
+            // A peer that has just started has not been probed yet.
+            let in_state = transport.health(to).map(|health| health.time_in_state()).unwrap_or_default();
+            let is_broken =
+                route != Route::Direct || transport.unreachable_for(to).min(in_state) >= LINK_BROKEN_AFTER;
+            if direct_ms.map_or(is_broken, |ms| ms > ROUND_TRIP_SLOW_MS) {
+                let relay = if let Route::Relay(via) = route { Some(via) } else { None };
+                impaired.push(LinkView {
+                    to,
+                    round_trip_ms: direct_ms,
+                    relay,
+                    is_reachable: round_trip_ms.is_some(),
+                });
+            }
+        }
+        impaired
+    }
+
+    /// Returns the metrics of the control plane as Prometheus text.
+    pub(crate) fn metrics(&self) -> String {
+        let mut scrape = Scrape::default();
+        let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
+        scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
+        scrape.encode()
+    }
+
+    /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
+    pub(crate) fn evicts(&self) -> bool {
+        self.metadata
+            .get()
+            .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
+            && self.storage.data_groups().any(|group| group.quotas().can_evict())
+    }
+
+    /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.
+    fn disk_bytes(&self) -> u64 {
+        self.storage.replicas.deps().log.stats().disk_bytes + self.storage.snapshots.disk_bytes()
+    }
+
+    /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
+    pub async fn nodes(&self) -> Result<Vec<NodeView>> {
+        let metadata = self.requests.require_metadata()?;
+        let views = metadata.nodes.iter().map(|(&node, record)| self.view_of(node, record));
+        Ok(futures_util::future::join_all(views).await)
+    }
+
+    async fn view_of(&self, node: NodeId, record: &NodeRecord) -> NodeView {
+        let down = || NodeView::from_spec(record.spec(node), "down");
+        let view: NodeView =
+            self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
+        // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
+        // have published its new ones yet.
+        let NodeSpec { http, peer, zone, .. } = record.spec(node);
+        let is_drained = self.metadata.get().is_some_and(|metadata| metadata.drained.contains(&node))
+            && view.state == "active";
+        let state = if is_drained { "drained".to_owned() } else { view.state };
+        NodeView { http, peer, zone, state, seen: self.storage.transport.health(node).map(seen), ..view }
+    }
+
+    /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
+    pub async fn groups(&self) -> Result<Vec<GroupView>> {
+        let metadata = self.requests.require_metadata()?;
+        let ids = [META_GROUP].into_iter().chain(metadata.groups.keys().copied());
+        let views = ids.map(|group| self.group_view_or_hint(&metadata, group));
+        Ok(futures_util::future::join_all(views).await)
+    }
+
+    async fn group_view_or_hint(&self, metadata: &ClusterMetadata, group: u32) -> GroupView {
+        if let Ok(view) = self.group_view(group, false).await {
+            return view;
+        }
+        match self.storage.replicas.get(group) {
+            Some(own) => own.status().view(false),
+            None => view_from_metadata(metadata, group, self.storage.id),
+        }
+    }
+
+    /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
+    pub(crate) async fn group_view(&self, group: u32, digest: bool) -> Result<GroupView> {
+        let within = || Instant::now() + VIEW_TIMEOUT;
+        let led = self
+            .admin
+            .call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within())
+            .await;
+        let mut view = match (led, self.storage.replicas.get(group)) {
+            (Ok(view), _) => return Ok(view),
+            (Err(_), Some(own)) => own.status().view(digest),
+            (Err(_), None) => {
+                let any = self
+                    .admin
+                    .call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within())
+                    .await;
+                any.map_err(Error::without_outcome)?
+            }
+        };
+        view.summary.leader = None;
+        Ok(view)
+    }
+
+    /// Returns the state of the whole cluster.
+    pub async fn cluster(&self) -> Result<ClusterView> {
+        let metadata = self.requests.require_metadata()?;
+        let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
+        let nodes = nodes?;
+        let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
+        let led = |group: &&GroupSummary| group.leader.is_some();
+        let health = HealthView {
+            nodes_up: nodes.iter().filter(|node| node.is_up()).count() as u32,
+            groups_ok: groups.iter().filter(led).count() as u32,
+            slots_served: groups
+                .iter()
+                .filter(led)
+                .filter(|group| group.id != META_GROUP)
+                .map(|group| group.slots)
+                .sum(),
+        };
+        Ok(ClusterView {
+            cluster_id: metadata.cluster_id.clone(),
+            epoch: metadata.epoch,
+            replication_factor: metadata.replication_factor,
+            nodes,
+            groups,
+            slots: metadata.slots.clone(),
+            health,
+            backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
+        })
+    }
+
+    /// Explains which other nodes this node needs in order to serve, or returns `None` if it waits for none.
+    pub fn waiting_for_peers(&self) -> Option<String> {
+        let is_waiting = if self.storage.cluster_id().is_none() {
+            self.storage.bootstrap_wait.lock().is_some()
+        } else {
+            let (missing, nodes) = (self.storage.unreachable_peers().len(), self.storage.peers().len() + 1);
+            let is_leaderless =
+                || self.storage.replicas.all().iter().any(|group| group.status().leader().is_none());
+            missing > 0 && (2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless())
+        };
+        is_waiting.then(|| self.storage.describe_wait())
+    }
+
+    /// Returns whether this node can serve, with the result of each check.
+    pub fn ready(&self) -> ReadyView {
+        let groups = self.storage.replicas.all();
+        let check = |name: &str, ok, detail: String| ReadyCheck { name: name.into(), ok, detail };
+        let check_groups = |name: &str, test: &dyn Fn(&Group) -> bool| {
+            let failing: Vec<u32> =
+                groups.iter().filter(|group| !test(group)).map(|group| group.id()).collect();
+            let detail =
+                if failing.is_empty() { "all groups".to_owned() } else { format!("not {failing:?}") };
+            check(name, failing.is_empty(), detail)
+        };
+        let mut leaders = check_groups("leaders", &|group| group.status().leader().is_some());
+        if leaders.ok && self.availability.is_unavailable() {
+            leaders =
+                check("leaders", false, "no leader of a data group is reachable and can commit".to_owned());
+        }
+        let caught_up = check_groups("caught-up", &|group| group.status().caught_up_within(CAUGHT_UP_LAG));
+        let slots =
+            check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
+        let has_joined = self.metadata.get().is_some();
+        let joined_detail = if has_joined { "in a cluster".to_owned() } else { self.storage.describe_wait() };
+        let disk = self.disk_check();
+        let replicas = &self.storage.replicas;
+        let closed =
+            replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
+        let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
+        let tasks = self.tasks_check(&groups);
+        let checks = vec![
+            check("joined", has_joined, joined_detail),
+            leaders,
+            caught_up,
+            slots,
+            check(
+                "repair",
+                repairs.is_empty(),
+                if repairs.is_empty() { "nothing to repair".to_owned() } else { repairs.join("; ") },
+            ),
+            check("disk", disk.is_ok(), disk.err().unwrap_or_else(|| "writable".to_owned())),
+            check("tasks", tasks.is_ok(), tasks.err().unwrap_or_else(|| "all running".to_owned())),
+            check(
+                "drain",
+                !self.storage.is_draining(),
+                if self.storage.is_draining() { "the node is stopping" } else { "not stopping" }.into(),
+            ),
+        ];
+        ReadyView { ready: checks.iter().all(|check| check.ok), checks }
+    }
+
+    /// Fails with the names of the essential tasks that have died.
+    fn tasks_check(&self, groups: &[Arc<Group>]) -> std::result::Result<(), String> {
+        let mut dead: Vec<String> =
+            self.storage.transport.task_monitor().dead().into_iter().map(String::from).collect();
+        for group in groups {
+            if let Some(task) = group.dead_task() {
+                dead.push(format!("{task} of group {}", group.id()));
+            }
+        }
+        if dead.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("not running: {}; restart the node", dead.join(", ")))
+        }
+    }
+
+    fn disk_check(&self) -> std::result::Result<(), String> {
+        self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
+        self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
+    }
+
+    pub(crate) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
+        let replica = self.storage.replica(group)?;
+        if !replica.leads() {
+            return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
+        }
+        Ok(replica.status().view(digest))
+    }
+
+    /// Returns the state of one group as its leader sees it or, with `local`, as this node's own replica
+    /// does.
+    pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
+        self.metadata.check_group(group).map_err(Error::without_outcome)?;
+        if local {
+            return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.status().view(digest));
+        }
+        self.group_view(group, digest).await
+    }
+
+    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
+    /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
+    pub fn topology(&self) -> Result<Topology> {
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
+            .groups
+            .keys()
+            .map(|&group| (group, self.leader_and_replicas(&metadata, group)))
+            .collect();
+        let range = |range: &SlotRange| {
+            let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
+            let contact = leader.or_else(|| self.fallback_contact(&replicas));
+            ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }
+        };
+        let slots = metadata.slots.iter().map(range).collect();
+        let nodes = metadata.nodes.iter().map(|(&id, record)| (id, record.spec(id))).collect();
+        let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
+        let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
+        Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
+    }
+
+    fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
+        let ago = self.storage.transport.last_contact(node);
+        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
+        Some(PeerHealth { state: self.storage.transport.health(node)?.state, contact_ms })
+    }
+
+    /// Returns the voter to contact while there is no leader: this node if it is a voter, or else one that
+    /// appears alive.
+    fn fallback_contact(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let living = || voters.iter().find(|&&node| !self.requests.is_unresponsive(node));
+        voters.iter().find(|&&node| node == self.storage.id).or_else(living).or(voters.first()).copied()
+    }
+
+    /// Returns a group's leader and its other voters, from the local replica if there is one, or else from
+    /// the leader cache and the metadata.
+    fn leader_and_replicas(
+        &self,
+        metadata: &ClusterMetadata,
+        group: GroupId,
+    ) -> (Option<NodeId>, Vec<NodeId>) {
+        let own = self.storage.replicas.get(group).map(|replica| replica.status().summary());
+        let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
+        if own.is_none() {
+            self.requests.request_leader_refresh();
+        }
+        let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
+        let voters: Vec<NodeId> =
+            own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);
+        let known = |node: &NodeId| metadata.nodes.contains_key(node);
+        let replicas = voters.into_iter().filter(|node| Some(*node) != leader && known(node)).collect();
+        (leader.filter(known), replicas)
+    }
+}
+
+fn seen(health: Health) -> LivenessView {
+    LivenessView {
+        state: health.state.name().into(),
+        reason: health.evidence.reason().into(),
+        for_ms: health.time_in_state().as_millis() as u64,
+    }
+}
+
+/// Describes a group from the metadata alone, for when no replica is reachable.
+fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -> GroupView {
+    let voters = metadata.groups.get(&group).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default();
+    let owned = metadata.slots.iter().filter(|range| range.group == group);
+    let slots = owned.map(|range| u32::from(range.last - range.first) + 1).sum();
+    GroupView {
+        summary: GroupSummary { id: group, leader: None, term: None, voters, learners: Vec::new(), slots },
+        seen_by,
+        log_first: None,
+        log_last: None,
+        committed: None,
+        applied: None,
+        snapshot: None,
+        log_bytes: None,
+        replicas: Vec::new(),
+        time_ms: None,
+        keys: None,
+        bytes: None,
+        digest: None,
+    }
+}
+
+/// The nodes of the cluster, and the slots that they serve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topology {
+    /// The epoch of the slot table.
+    pub epoch: u64,
+    /// The id of this node.
+    pub me: NodeId,
+    /// Every node of the cluster.
+    pub nodes: BTreeMap<NodeId, NodeSpec>,
+    /// Every slot that belongs to a group, in order.
+    pub slots: Vec<ServedSlots>,
+    /// The health of the other nodes, as this node sees it.
+    pub health: BTreeMap<NodeId, PeerHealth>,
+}
+
+/// The health of another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerHealth {
+    /// The state of the node.
+    pub state: PeerState,
+    /// When this node last received anything from the peer, as Unix time in ms, or 0 if never.
+    pub contact_ms: u64,
+}
+
+/// A range of slots that belong to one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedSlots {
+    /// The first slot of the range.
+    pub from: Slot,
+    /// The last slot of the range, inclusive.
+    pub to: Slot,
+    /// The group that owns this slot range.
+    pub group: GroupId,
+    /// The group's leader, if it is known and responsive.
+    pub leader: Option<NodeId>,
+    /// The node that clients should contact: the leader, or else a voter that appears alive and will queue
+    /// requests until there is a leader. `None` if there are no voters.
+    pub contact: Option<NodeId>,
+    /// The voters of the group except the leader.
+    pub replicas: Vec<NodeId>,
+}

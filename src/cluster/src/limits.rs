@@ -1,0 +1,276 @@
+//! The limits, timeouts and intervals of the control plane.
+
+use std::time::Duration;
+
+use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
+
+/// How often a node queries its peers for the groups that they lead, while clients use that for routing.
+pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
+pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Maximum interval at which a node queries its peers for the addresses of unreachable nodes.
+pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// How often a new node probes its seeds for a cluster to join or bootstrap.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a seed may take to admit a node to the cluster.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a seed may take to respond.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
+pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
+
+/// How long a new replica may take to catch up.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How often the record of a running operation is refreshed.
+pub const OPERATION_HEARTBEAT: Duration = Duration::from_secs(10);
+
+/// Time without a refresh after which a running operation counts as abandoned.
+pub const OPERATION_ABANDONED: Duration = Duration::from_secs(60);
+
+/// How long a node may be silent before the operations that it coordinates count as abandoned.
+pub const OPERATOR_SILENT_MAX: Duration = Duration::from_secs(5);
+
+/// The length of a period in the history that nodes keep for charts.
+pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
+
+/// The number of metrics history periods that a node keeps, which add up to one hour.
+pub const HISTORY_PERIODS: usize = 360;
+
+/// How long after the end of a period a node copies it from its peers, whose clocks may be behind.
+pub const HISTORY_COPY_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum number of replica key counts in one response with metrics history. It exceeds the number of groups,
+/// so at least one period fits.
+pub const HISTORY_COPY_REPLICAS_MAX: usize = 16_384;
+
+/// How often a node compares the actual state of the cluster with the intended one.
+pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a leaderless replica waits before it checks whether it is still a member of its group.
+pub const ORPHAN_CHECK_AFTER: Duration = Duration::from_secs(10);
+
+/// Number of voters that the meta group gets if it has fewer and there are enough nodes.
+pub const META_VOTERS_TARGET: usize = 3;
+
+/// Maximum number of keys in a report of hot or big keys.
+pub const REPORTED_KEYS_MAX: usize = 100;
+
+/// Maximum number of bytes of a key that a report shows.
+pub const REPORTED_KEY_BYTES_MAX: usize = 1024;
+
+/// Number of its most accessed keys that each node contributes to a report of hot keys.
+pub const HOT_KEYS_PER_NODE: usize = 256;
+
+/// How long a report of hot keys waits for each node.
+pub const HOT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of entries that one step of the search for big keys examines. Writes to the group wait for one step.
+pub const BIG_KEYS_STEP_ENTRIES: usize = 8192;
+
+/// The search for big keys leaves the request's timeout divided by this number for its response.
+pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
+
+/// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
+/// the process's memory beyond its maps and log.
+pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
+
+/// A node releases freed memory to the OS once it reaches the memory in use divided by this number, clamped
+/// to `MEMORY_RELEASE_BYTES_MIN` and `MEMORY_RELEASE_BYTES_MAX`.
+pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
+
+/// Freed memory, in bytes, at which a node always releases it to the OS. Releasing this much blocks
+/// allocations for a few milliseconds.
+pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
+
+/// How often a starting node checks whether it can serve the requests that it holds.
+pub const START_HOLD_POLL: Duration = Duration::from_millis(5);
+
+/// How often a starting node logs its progress.
+pub const START_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a node waits for the slow logs of its peers.
+pub const SLOW_LOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of entries that one node contributes to the slow log of the cluster.
+pub const SLOW_LOG_SHARED_MAX: usize = 128;
+
+/// How long a node waits for its peers' responses when it builds a view of the cluster.
+pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often an operation is checked while a client waits for it.
+pub const OPERATION_POLL: Duration = Duration::from_millis(50);
+
+/// How often a node checks whether the Sentinel master must be replaced, if no event prompts it earlier.
+pub const SENTINEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long the Sentinel master may be unready before it hands the role to a ready node.
+pub const SENTINEL_UNREADY_MAX: Duration = Duration::from_secs(5);
+
+/// How long the Sentinel master may have far worse links than another node before it is replaced.
+pub const SENTINEL_IMPAIRED_MAX: Duration = Duration::from_secs(2);
+
+/// How long a query, or a master that has resigned, waits for a change of the Sentinel master to arrive.
+pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
+
+/// The polling interval during [`SENTINEL_SWITCH_WAIT`].
+pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
+
+/// How long the removal of a node waits until the leader of the meta group has removed it from that group.
+pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a node checks whether it can serve any data group.
+pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long no route to a peer must have worked before the link counts as broken, and not as yet to be probed.
+pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);
+
+/// How often the leader of the meta group looks for replicas and leaderships that should move.
+pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The rebalancing interval while nothing needs to move, and neither the cluster metadata nor any node's
+/// health has changed.
+pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long leader balancing pauses after a failed leadership transfer. On a busy machine a transfer may time
+/// out, and its group is unavailable meanwhile.
+pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long the rebalancer leaves a group's replicas in place after a failed replica move.
+pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
+
+/// Groups with fewer operations than this in a [`HISTORY_PERIOD`], on average, count as equally busy.
+pub const BUSY_OPERATIONS: u64 = 10_000;
+
+/// Groups with fewer bytes than this, on average, count as equally large.
+pub const LARGE_BYTES: u64 = 256 << 20;
+
+/// Maximum number of replica moves shown in a rebalancing plan.
+pub const PLANNED_MOVES_MAX: usize = 64;
+
+/// Maximum number of leaderships that move at once.
+pub const LEADERS_MOVED_MAX: usize = 32;
+
+/// How long a node must have been up before it gets replicas and leaderships. Each further failure within
+/// [`FLAP_WINDOW`] quadruples this.
+pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
+
+/// Maximum time that a flapping node must be up before it gets replicas and leaderships.
+pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
+
+/// How long a node failure counts towards flap detection.
+pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
+
+/// Maximum number of groups that one request adds.
+pub const GROUPS_ADDED_MAX: u32 = 64;
+
+/// Bytes migrated in one step, or one slot if that is larger. The destination group must store all of a
+/// step's keys before it may evict any.
+pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
+
+/// Returns the bytes migrated in one step while there are no client writes, for a node with this
+/// `memory-max`. Each step costs about ten sequential entries.
+pub fn migration_idle_step_bytes(memory_max: u64) -> u64 {
+    (memory_max / 16)
+        .clamp(MIGRATION_STEP_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
+}
+
+/// Approximate bytes of keys that one log entry copies to the destination group.
+pub const MIGRATION_CHUNK_BYTES: usize = 512 << 10;
+
+/// The migration chunk size while there are no client writes. Such a chunk fills a log entry, so it is not
+/// copied again to be batched with other commands.
+pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_base::limits::BATCH_BYTES_TARGET / 4 * 5;
+
+/// Number of migration chunks in flight.
+pub const MIGRATION_CHUNKS_IN_FLIGHT: usize = 5;
+
+/// Maximum attempts to measure the clock offset between two groups before a slot migration.
+pub const CLOCKS_COMPARED_MAX: usize = 5;
+
+/// A clock offset measurement that takes at most this long is accurate enough.
+pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
+
+/// How long an observation of no client writes stays valid. A migration that starts later starts throttled.
+pub const MIGRATION_IDLE_VALID_FOR: Duration = Duration::from_secs(1);
+
+/// Under write load, a migration pauses for this multiple of the time that a chunk took.
+pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
+
+/// The longest such pause. A chunk that took very long was waiting for a leader or a paused node, not using the disk.
+pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Maximum number of dirty keys at which the source group stops writes for the cut-over.
+pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
+
+/// Maximum rounds of copying dirty keys before the cut-over, however many remain.
+pub const MIGRATION_ROUNDS_MAX: usize = 8;
+
+/// Timeout of one migration step, and how long a slot migration retries before it fails.
+pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The most steps in a row that outlast [`MIGRATION_TIMEOUT`], as the copy of a large value may, and move no slot.
+pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
+
+/// A migration stages a value if it is larger than this many chunks.
+pub const MIGRATION_STAGED_CHUNKS_MIN: usize = 4;
+
+/// How often a migration shows the destination that it is alive while it stages a value.
+pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A large collection with less time to live than this gets its deadline only at the cut-over, in ms.
+pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
+
+/// Delay before a failed migration step is retried.
+pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How often a backup renews the checkpoints of the groups that it is not reading.
+pub const CHECKPOINT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Number of backup pages that are read ahead of the client.
+pub const BACKUP_PAGES_AHEAD: usize = 4;
+
+/// How often a node checks whether a scheduled backup is due.
+pub const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timeout of each of the three steps that test a backup location.
+pub const BACKUP_TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum length of the error of a scheduled backup that the cluster metadata stores, in characters.
+pub const BACKUP_ERROR_CHARS_MAX: usize = 500;
+
+/// How long an object store may take to respond, or to send more of an object.
+pub const S3_READ_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Maximum duration of one request to an object store. A restore reads a whole backup with one request.
+pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
+
+/// Under write load, a backup pauses for this multiple of the time that it worked.
+pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
+
+/// How long new cross-group transactions are paused so that a backup can take a consistent checkpoint. It
+/// doubles with each failed attempt.
+pub const TXNS_PAUSE_MIN: Duration = Duration::from_millis(25);
+
+/// Maximum pause of cross-group transactions for a backup checkpoint.
+pub const TXNS_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The default of `client-memory-max` is large enough for this many values of the maximum size, unless they take
+/// more than `memory-max` divided by this number.
+const CLIENT_MEMORY_VALUES_MIN: u64 = 4;
+
+/// The default of `client-memory-max` is `memory-max` divided by this number.
+const CLIENT_MEMORY_DIVISOR: u64 = 8;
+
+/// Returns the default limit for all client buffers of a node, in bytes.
+pub fn client_memory_default(memory_max: u64, value_bytes_max: usize) -> u64 {
+    let for_values =
+        (CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64).min(memory_max / CLIENT_MEMORY_VALUES_MIN);
+    (memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values)
+}

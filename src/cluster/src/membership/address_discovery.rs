@@ -1,0 +1,195 @@
+//! Address discovery: finds nodes whose addresses have changed. All nodes may restart with new addresses at
+//! once, as Kubernetes pods do.
+//!
+//! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
+//! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
+//! known and reported addresses of that node, and one reachable node. The transport handshake ensures
+//! that only nodes of this cluster respond. A response is trusted only for the sender's own address; the
+//! other addresses in it are hints for the next round. Once there is a quorum, each node writes its own
+//! addresses to the metadata.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use quorate_common::api_types::NodeSpec;
+use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
+use quorate_node::metadata::ClusterMetadata;
+use quorate_node::rpc;
+use quorate_node::storage::{Addresses, ClusterMembership, Storage};
+use quorate_util::random;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::{AddressReport, AdminRequest, JsonResponse};
+use crate::limits::{
+    ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
+};
+
+/// Discovered addresses that are not yet in the cluster metadata.
+#[derive(Debug, Default)]
+pub(crate) struct DiscoveredAddresses {
+    /// Addresses that nodes reported as their own.
+    found: Addresses,
+    /// Second-hand addresses of unreachable nodes, to be queried in the next round.
+    hints: BTreeSet<String>,
+}
+
+/// Keeps the addresses of the nodes up to date.
+pub(crate) struct AddressDiscovery {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    /// This node's advertised addresses.
+    me: NodeSpec,
+    moved: Mutex<DiscoveredAddresses>,
+}
+
+impl AddressDiscovery {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        me: NodeSpec,
+    ) -> Self {
+        Self { storage, metadata, admin, me, moved: Mutex::default() }
+    }
+
+    /// Background task that runs address discovery while any node is unreachable.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut pause = ADDRESS_DISCOVERY_INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            if self.storage.unreachable_peers().is_empty() {
+                pause = ADDRESS_DISCOVERY_INTERVAL;
+            } else {
+                self.query_addresses().await;
+                pause = (pause * 5 / 4).min(ADDRESS_DISCOVERY_INTERVAL_MAX);
+            }
+        }
+    }
+
+    fn address_report(&self) -> AddressReport {
+        let mut nodes = self.storage.peers();
+        nodes.insert(self.storage.id, self.me.peer.clone());
+        AddressReport { of: self.storage.id, nodes }
+    }
+
+    async fn query_addresses(&self) {
+        let request = AdminRequest::Addresses(self.address_report());
+        let reached: Vec<(NodeId, String)> = self
+            .storage
+            .peers()
+            .into_iter()
+            .filter(|(node, _)| self.storage.transport.reaches(*node))
+            .collect();
+        let mut candidates = std::mem::take(&mut self.moved.lock().hints);
+        let unreached = self.storage.unreachable_peers();
+        // A node may have moved again since it was discovered, and written its new address to the metadata.
+        if let Some(metadata) = self.metadata.get() {
+            candidates
+                .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
+        }
+        candidates.extend(unreached.into_values());
+        candidates.extend(self.storage.config.seeds.iter().cloned());
+        candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
+        let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
+        let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
+        let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));
+        let (one, there) = join(one, there).await;
+        there.into_iter().chain([one]).flatten().for_each(|report| self.learn(&report));
+    }
+
+    async fn query_address(&self, addr: &str, request: &AdminRequest) -> Option<AddressReport> {
+        let response =
+            self.storage.transport.call_addr(addr, rpc::ADMIN, rpc::json(request), PROBE_TIMEOUT).await;
+        let report: JsonResponse = rpc::from_json(&response.ok()?).ok()?;
+        serde_json::from_value(report.ok()?).ok()
+    }
+
+    /// Adopts the sender's own address if it is unreachable at the known one.
+    fn learn(&self, report: &AddressReport) {
+        if let (Some(was), Some(is)) =
+            (self.storage.unreachable_peers().get(&report.of), report.nodes.get(&report.of))
+            && was != is
+        {
+            tracing::info!(node = report.of, was, is, "a node's address has changed");
+            self.moved.lock().found.insert(report.of, is.clone());
+            let mut others = self.storage.peers();
+            others.insert(report.of, is.clone());
+            self.save_addresses(others);
+        }
+        self.record_hints(report);
+    }
+
+    fn record_hints(&self, report: &AddressReport) {
+        let unreached = self.storage.unreachable_peers();
+        let elsewhere =
+            report.nodes.iter().filter(|(node, addr)| unreached.get(node).is_some_and(|was| was != *addr));
+        self.moved.lock().hints.extend(elsewhere.map(|(_, addr)| addr.clone()));
+    }
+
+    /// Handles an address query. The sender may have moved too.
+    pub(crate) fn handle_address_query(&self, sender: &AddressReport) -> AddressReport {
+        self.record_hints(sender);
+        self.address_report()
+    }
+
+    /// Adopts the addresses in the metadata, except where a newer one has been discovered.
+    pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
+        let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
+        let mut others: Addresses = others.map(|(&node, record)| (node, record.peer.clone())).collect();
+        let found = {
+            let found = &mut self.moved.lock().found;
+            found.retain(|node, addr| others.get(node).is_some_and(|written| written != addr));
+            found.clone()
+        };
+        others.extend(found);
+        self.save_addresses(others);
+    }
+
+    /// Starts using these peer addresses and persists them.
+    fn save_addresses(&self, others: Addresses) {
+        others.iter().for_each(|(&node, addr)| self.storage.transport.set_peer(node, addr));
+        let mut file = self.storage.identity.lock();
+        let Some(cluster) = file.identity.cluster.clone().filter(|cluster| cluster.peers != others) else {
+            return;
+        };
+        if let Err(error) = file.set_cluster(ClusterMembership { peers: others, ..cluster }) {
+            tracing::warn!("failed to save peer addresses: {error:#}");
+        }
+    }
+
+    /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
+    /// removal.
+    pub(crate) fn forget_removed(&self, metadata: &ClusterMetadata) {
+        let transport = &self.storage.transport;
+        // A peer that has never responded counts as silent. Its address may belong to its successor now.
+        let silent = |node: &&NodeId| {
+            transport.health(**node).is_some()
+                && transport.last_contact(**node).is_none_or(|for_| for_ > ORPHAN_CHECK_AFTER)
+        };
+        metadata.removed.iter().filter(silent).for_each(|&node| transport.remove_peer(node));
+    }
+
+    /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
+    /// the metadata, because the meta leader would otherwise keep sending to the old address.
+    pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>) {
+        let current = |metadata: &ClusterMetadata| {
+            metadata.nodes.get(&self.storage.id).is_none_or(|me| me.spec(self.storage.id) == self.me)
+        };
+        if metadata.is_some_and(current) {
+            return;
+        }
+        let written = self.metadata.update(|metadata| {
+            if current(metadata) || metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
+                return Ok(MetadataChange::Keep(()));
+            }
+            Ok(MetadataChange::Write(()))
+        });
+        if let Err(error) = written.await {
+            tracing::debug!(%error, "failed to publish this node's addresses; will retry");
+        }
+    }
+}

@@ -1,0 +1,470 @@
+//! Membership changes: adding and removing nodes, voters and learners.
+//!
+//! A group's leader executes its membership changes. Each operation's start, progress and result are recorded
+//! in the cluster metadata, so any node can report its state. Changes are idempotent: a repeated request
+//! skips the completed steps.
+
+pub(crate) mod address_discovery;
+pub(crate) mod bootstrap;
+pub(crate) mod own_address;
+pub(crate) mod replica_gc;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quorate_base::limits::REPLICAS_MAX;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, OperationState};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::VOTER_ACKED_WITHIN;
+use quorate_group::{ChangeError, Group, LeadershipProof};
+use quorate_node::deadline::millis_until;
+use quorate_node::errors::conflict;
+use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
+use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
+use quorate_node::metadata::{ClusterMetadata, META_GROUP};
+use quorate_node::storage::Storage;
+use quorate_state::command::Condition;
+use tokio::time::{Instant, timeout};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, GroupChange};
+use crate::limits::{CATCH_UP_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL};
+use crate::operations::Operations;
+
+impl GroupChange {
+    /// Returns the node that is added or removed.
+    pub fn node(self) -> NodeId {
+        match self {
+            Self::AddVoter(node)
+            | Self::RemoveVoter(node)
+            | Self::AddLearner(node)
+            | Self::RemoveLearner(node) => node,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::AddVoter(_) => "add-voter",
+            Self::RemoveVoter(_) => "remove-voter",
+            Self::AddLearner(_) => "add-learner",
+            Self::RemoveLearner(_) => "remove-learner",
+        }
+    }
+
+    fn adds(self) -> bool {
+        matches!(self, Self::AddVoter(_) | Self::AddLearner(_))
+    }
+}
+
+/// Per-group locks, for tasks that must not run concurrently on one group.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GroupLocks(Arc<Mutex<BTreeSet<GroupId>>>);
+
+impl GroupLocks {
+    /// Locks a group until the guard is dropped. Returns `None` if it is already locked.
+    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
+        let first = self.0.lock().insert(group);
+        first.then(|| GroupLockGuard { group, all: self.clone() })
+    }
+}
+
+pub(crate) struct GroupLockGuard {
+    group: GroupId,
+    all: GroupLocks,
+}
+
+impl Drop for GroupLockGuard {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&self.group);
+    }
+}
+
+/// Changes the nodes of the cluster, and the replicas and leaders of groups.
+pub struct Membership {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    changing: GroupLocks,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+    ) -> Self {
+        Self { storage, metadata, admin, operations, changing: GroupLocks::default() }
+    }
+
+    /// Starts a membership change, which the group's leader executes in the background.
+    pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
+        self.change_group_for(group, change, None).await
+    }
+
+    /// Like [`Self::change_group`]. `reason` is set for changes made by the rebalancer.
+    pub(crate) async fn change_group_for(
+        &self,
+        group: GroupId,
+        change: GroupChange,
+        reason: Option<String>,
+    ) -> Result<Operation> {
+        // Read the latest metadata: the node may have just joined, and the local copy may lag.
+        let metadata = self.metadata.read_for_update().await?;
+        if !metadata.groups.contains_key(&group) && group != META_GROUP {
+            return Err(unknown_group(group));
+        }
+        if !metadata.nodes.contains_key(&change.node()) {
+            return Err(unknown_node(change.node()));
+        }
+        self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
+    }
+
+    /// Starts a membership change on the leader, in the background. Invalid changes fail at once.
+    pub(crate) async fn change_group_local(
+        self: &Arc<Self>,
+        group: GroupId,
+        change: GroupChange,
+        reason: Option<String>,
+    ) -> Result<Operation> {
+        let replica = self.storage.replica(group)?;
+        if !replica.leads() {
+            return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
+        }
+        if let GroupChange::RemoveVoter(node) = change {
+            replica.members().may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
+            if node == self.storage.id {
+                // The next leader executes the removal. This error makes the caller retry there.
+                let transferees = self.admin.nodes_with_free_space().await;
+                if replica.members().transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await {
+                    return Err(change_error(group, ChangeError::NotLeader(None)));
+                }
+            }
+        }
+        if let GroupChange::RemoveLearner(node) = change {
+            replica.members().may_remove_learner(node).map_err(|error| change_error(group, error))?;
+        }
+        let Some(lock) = self.changing.try_lock(group) else {
+            return Err(change_error(group, ChangeError::InProgress));
+        };
+        let operation =
+            Operation { reason, ..self.operations.create(change.name(), Some(group), Some(change.node())) };
+        self.metadata
+            .update(|metadata| {
+                if change.adds() && !metadata.may_join_groups(change.node()) {
+                    return Err(conflict(format!("node {} is leaving the cluster", change.node())));
+                }
+                let node = change.node();
+                let others =
+                    metadata.groups.iter().filter(|(id, nodes)| **id != group && nodes.contains(&node));
+                if change.adds() && group != META_GROUP && others.count() >= REPLICAS_MAX {
+                    let detail = format!(
+                        "node {node} has the maximum of {REPLICAS_MAX} replicas; choose another node"
+                    );
+                    return Err(conflict(detail));
+                }
+                metadata.record(operation.clone());
+                Ok(MetadataChange::Write(()))
+            })
+            .await?;
+        let membership = self.clone();
+        self.operations.spawn(&operation, async move {
+            let result = membership.execute_change(&replica, change).await;
+            // Unlock first: a client that sees the operation finish may request the next change immediately.
+            drop(lock);
+            result.map_err(|error| change_error(group, error))
+        });
+        Ok(operation)
+    }
+
+    async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
+        let node = change.node();
+        // A group can be as large as the node's memory, and its snapshot is throttled.
+        let transfer =
+            Duration::from_secs(replica.quotas().memory_bytes() / self.storage.config.snapshot_rate);
+        let catch_up = async {
+            timeout(CATCH_UP_TIMEOUT + transfer, replica.members().add_learner(node)).await.unwrap_or_else(
+                |_| {
+                    Err(ChangeError::TimedOut(format!(
+                        "node {node} did not catch up with the leader's Raft log in \
+                    time"
+                    )))
+                },
+            )
+        };
+        match change {
+            GroupChange::AddVoter(_) if replica.status().voters().contains(&node) => {}
+            GroupChange::AddVoter(_) => {
+                catch_up.await?;
+                replica.members().promote(node).await?;
+            }
+            GroupChange::AddLearner(_) => catch_up.await?,
+            GroupChange::RemoveVoter(_) => replica.members().remove_voter(node).await?,
+            GroupChange::RemoveLearner(_) => replica.members().remove_learner(node).await?,
+        }
+        self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
+        if !change.adds() {
+            self.admin.notify_removed(node, replica.id()).await;
+        }
+        Ok(())
+    }
+
+    async fn record_replica(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let Some(replicas) = metadata.groups.get_mut(&group) else {
+                    return Ok(MetadataChange::Keep(()));
+                };
+                let changed = if change.adds() {
+                    replicas.insert(change.node())
+                } else {
+                    replicas.remove(&change.node())
+                };
+                Ok(MetadataChange::write_if(changed, ()))
+            })
+            .await
+    }
+
+    /// Updates the metadata where it disagrees with the Raft membership of a group that this node leads. This
+    /// happens when a leader fails in the middle of a change.
+    pub(crate) async fn correct_replicas(&self, metadata: &ClusterMetadata) {
+        let wrong =
+            self.storage.data_groups().filter(|group| group.leads() && corrected(metadata, group).is_some());
+        join_all(wrong.map(async |group| {
+            let recorded = timeout(ADMIN_RPC_TIMEOUT, self.record_replicas(&group)).await;
+            tracing::debug!(group = group.id(), ?recorded, "replicas recorded");
+        }))
+        .await;
+    }
+
+    async fn record_replicas(&self, group: &Arc<Group>) -> Result<()> {
+        // Read the metadata before confirming leadership. The membership is then at least as new as the
+        // metadata, so the compare-and-set cannot undo a later change.
+        let (mut metadata, version) = self.metadata.read().await?;
+        let confirmed = group.reads().confirm(LeadershipProof::Quorum).await;
+        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        if let Some(replicas) = corrected(&metadata, group) {
+            metadata.groups.insert(group.id(), replicas);
+            self.metadata.write(&metadata, Condition::Version(version)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes a node from every group and then from the cluster. This node coordinates the operation.
+    pub async fn remove_node(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
+        let metadata = self.metadata.read_for_update().await?;
+        if node == self.storage.id
+            && let Some(&other) = metadata.nodes.keys().find(|&&other| other != node)
+        {
+            // This node will stop once it is removed, so it could not complete the operation.
+            return self.admin.call_node(other, &AdminRequest::RemoveNode { node }, ADMIN_RPC_TIMEOUT).await;
+        }
+        // A node that is already removed is accepted, so that a new request completes an interrupted removal.
+        if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
+            return Err(unknown_node(node));
+        }
+        if metadata.nodes.len() == 1 && metadata.nodes.contains_key(&node) {
+            let detail = format!("cannot remove node {node}: it is the last node of the cluster");
+            return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail));
+        }
+        for group in metadata.groups.keys().copied().chain([META_GROUP]) {
+            self.await_removable(group, node).await?;
+        }
+        let operation = self.operations.create("remove-node", None, Some(node));
+        self.operations.record(operation.clone()).await?;
+        let membership = self.clone();
+        self.operations.spawn(&operation, async move { membership.remove_everywhere(node).await });
+        Ok(operation)
+    }
+
+    /// Removes a node from the data groups and the metadata, then waits for the meta group's leader to remove
+    /// it from the meta group during reconciliation.
+    async fn remove_everywhere(&self, node: NodeId) -> Result<()> {
+        loop {
+            let groups: Vec<GroupId> = self.metadata.read().await?.0.groups.keys().copied().collect();
+            for group in groups {
+                self.remove_from(group, node).await?;
+            }
+            let expel = |metadata: &mut ClusterMetadata| {
+                let is_removed = metadata.remove_node(node);
+                Ok(MetadataChange::write_if(is_removed, is_removed))
+            };
+            if self.metadata.update(expel).await? {
+                return self.await_out_of_meta(node).await;
+            }
+            // An addition that started earlier may put the node into a group that was already checked. It
+            // will finish or be marked abandoned, so retry.
+            tokio::time::sleep(OPERATION_POLL).await;
+        }
+    }
+
+    async fn await_out_of_meta(&self, node: NodeId) -> Result<()> {
+        let deadline = Instant::now() + META_REMOVAL_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Ok(view) = self.admin.view_from_leader(META_GROUP).await {
+                let mut replicas = view.summary.voters.iter().chain(&view.summary.learners);
+                if !replicas.any(|&replica| replica == node) {
+                    return Ok(());
+                }
+            }
+            tokio::time::sleep(OPERATION_POLL).await;
+        }
+        let detail =
+            format!("node {node} is still in the meta group; the meta leader will keep trying to remove it");
+        Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
+    }
+
+    /// Waits briefly until removing `node` is safe: a new leader may not have reached all voters.
+    async fn await_removable(&self, group: GroupId, node: NodeId) -> Result<()> {
+        let until = Instant::now() + VOTER_ACKED_WITHIN;
+        loop {
+            match check_removable(&self.admin.view_from_leader(group).await?, node) {
+                Err(_) if Instant::now() < until => tokio::time::sleep(OPERATION_POLL).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Removes a node's replica from a group, if it has one.
+    pub(crate) async fn remove_from(&self, group: GroupId, node: NodeId) -> Result<()> {
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            let view = self.admin.view_from_leader(group).await?;
+            let change = if view.summary.voters.contains(&node) {
+                GroupChange::RemoveVoter(node)
+            } else if view.summary.learners.contains(&node) {
+                GroupChange::RemoveLearner(node)
+            } else {
+                return Ok(());
+            };
+            match self.await_change(group, change).await {
+                Err(error) if is_transient(&error) && Instant::now() < until => {
+                    tokio::time::sleep(OPERATION_POLL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Starts a membership change on the group's leader, and waits for its result.
+    pub(crate) async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let request = AdminRequest::Change { group, change, reason: None };
+        let started: Operation = self.admin.query_leader(group, &request).await?;
+        let finished = self.operations.wait(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
+        match (finished.state, finished.error) {
+            (OperationState::Done, _) => Ok(()),
+            (_, Some(error)) => Err(error.group(group)),
+            (_, None) => Err(Error::unknown(ErrorKind::Conflict, finished.detail).group(group)),
+        }
+    }
+
+    /// Registers a node before it starts.
+    pub async fn add_node(&self, spec: NodeSpec) -> Result<NodeView> {
+        let spec_ok =
+            spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
+        if !spec_ok {
+            let detail = "a node needs an id of at least 1 and two different host:port addresses";
+            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+        }
+        self.metadata
+            .update(|metadata| {
+                let taken = metadata.nodes.iter().find(|(id, record)| {
+                    let same =
+                        [&record.http, &record.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
+                    **id == spec.id || same
+                });
+                if let Some((id, _)) = taken {
+                    return Err(conflict(format!(
+                        "cannot add the node: existing node {id} has the same id or address"
+                    )));
+                }
+                metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
+                Ok(MetadataChange::Write(()))
+            })
+            .await?;
+        Ok(NodeView::from_spec(spec, "admitted"))
+    }
+
+    /// Moves a group's leadership to one of its voters and waits until that voter leads.
+    pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
+        self.metadata.check_group(group)?;
+        let timeout_ms = millis_until(deadline);
+        self.admin.call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline).await
+    }
+
+    /// Excludes other membership changes of a group until the guard is dropped. Returns `None` if one is running.
+    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
+        self.changing.try_lock(group)
+    }
+}
+
+/// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
+/// are left out.
+fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
+    let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.status().voters());
+    if *named != replicas {
+        replicas.extend(group.status().summary().learners.into_iter().filter(|node| named.contains(node)));
+    }
+    (*named != replicas).then_some(replicas)
+}
+
+/// Fails if removing a node would cost the group its quorum, according to the leader's view. The check is
+/// repeated during the removal.
+fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
+    let voters = &view.summary.voters;
+    if !voters.contains(&node) {
+        return Ok(());
+    }
+    let healthy = |voter: &&NodeId| {
+        **voter != node && view.replicas.iter().any(|replica| replica.node == **voter && replica.healthy)
+    };
+    let (rest, healthy) = (voters.len() - 1, voters.iter().filter(healthy).count());
+    if rest > 0 && healthy > rest / 2 {
+        return Ok(());
+    }
+    let group = view.summary.id;
+    let detail = format!(
+        "without node {node}, group {group} would have {rest} voters, {healthy} of them healthy, \
+            which is not a quorum"
+    );
+    Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
+}
+
+/// Returns whether a failed membership change is worth repeating: another change was in progress, or the
+/// leadership moved before the change was executed.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::OperationRunning | ErrorKind::NoLeader)
+}
+
+pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
+    let detail = error.to_string();
+    let error = match error {
+        ChangeError::NotLeader(hint) => {
+            Error { leader: hint, ..Error::not_applied(ErrorKind::NoLeader, detail) }.retry_after_ms(150)
+        }
+        ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
+        ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
+        ChangeError::Unresponsive(_) | ChangeError::Lagging(_) => {
+            Error::not_applied(ErrorKind::Conflict, detail)
+        }
+        ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownNode, detail),
+        ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),
+        ChangeError::Unknown(_) => Error::unknown(ErrorKind::Internal, detail),
+    };
+    error.group(group)
+}
+
+fn is_host_port(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains('@') && port.parse::<u16>().is_ok_and(|p| p > 0)
+    })
+}
+
+pub(crate) fn unknown_node(node: NodeId) -> Error {
+    Error::not_applied(ErrorKind::UnknownNode, format!("no node {node} in this cluster"))
+}

@@ -1,0 +1,165 @@
+//! Replica garbage collection: stops the replicas of groups that no longer include this node, and deletes
+//! their data except for the vote.
+//!
+//! The group may still rely on entries that a voter acknowledged. So the replica is first closed, which stops
+//! acknowledgements, and then the leader is consulted. The leader agrees only after confirming its leadership
+//! with a quorum, and only if the node is in no committed or pending configuration ([`Group::excludes`]). All
+//! earlier committed entries are then on a majority of the remaining voters, and a replica added later starts
+//! empty.
+//!
+//! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear the
+//! log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
+//!
+//! [`LogFloor`]: quorate_group::LogFloor
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_base::GroupId;
+use quorate_common::api_types::GroupView;
+use quorate_common::config::Consistency;
+use quorate_group::{Group, GroupQuery};
+use quorate_node::limits::ADMIN_RPC_TIMEOUT;
+use quorate_node::metadata::{ClusterMetadata, META_GROUP};
+use quorate_node::routing::Requests;
+use quorate_node::rpc::GroupRead;
+use quorate_node::storage::Storage;
+use quorate_state::command::SkipVersions;
+use tokio::time::Instant;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::limits::ORPHAN_CHECK_AFTER;
+
+/// Deletes the local replicas that are no longer needed.
+pub(crate) struct ReplicaGc {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
+    leaderless: Mutex<BTreeMap<GroupId, Instant>>,
+}
+
+impl ReplicaGc {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+        Self { storage, requests, admin, leaderless: Mutex::default() }
+    }
+
+    /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
+    /// deletions.
+    pub(crate) async fn retire_leftovers(&self) {
+        let is_orphaned = |group: &Arc<Group>| {
+            group.status().leader().is_none() || group.status().is_member() == Some(false)
+        };
+        for group in self.storage.replicas.all() {
+            let since = self.leaderless_since(group.id(), is_orphaned(&group));
+            if since.is_some_and(|since| since.elapsed() > ORPHAN_CHECK_AFTER) {
+                self.retire(group.id()).await;
+            }
+        }
+        for group in self.storage.replicas.retiring() {
+            self.retire(group).await;
+        }
+    }
+
+    /// Clears the diverged replicas whose entries were lost in a recorded power loss, which their replication mode
+    /// allows. The leader then rebuilds them. All others keep their files until an operator decides.
+    pub(crate) async fn clear_after_power_loss(&self) {
+        for (group, divergence) in self.storage.replicas.diverged() {
+            if divergence.has_synced_entry || !self.has_skipped_past(group, divergence.version).await {
+                continue;
+            }
+            tracing::warn!(group, "a power loss explains the divergence; rebuilding the replica");
+            let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+            let forget = || self.storage.identity.lock().set_diverged(group, None);
+            if let Err(error) = self.storage.replicas.clear_diverged(group, save_floor, forget).await {
+                tracing::error!(group, "the replica was not cleared: {error:#}");
+            }
+        }
+    }
+
+    /// Returns whether a group has skipped versions since `version`. That is the record of a majority's power loss.
+    async fn has_skipped_past(&self, group: GroupId, version: u64) -> bool {
+        let query: GroupQuery = GroupQuery::Keys(Vec::new());
+        let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
+        let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
+        let found = self.requests.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
+        found.is_ok_and(|found| SkipVersions::before(found.reading.version) > version)
+    }
+
+    /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.
+    async fn remote_leader_view(&self, group: GroupId) -> Option<GroupView> {
+        let request = AdminRequest::Group { group, digest: false };
+        let view: GroupView = self.admin.query_leader(group, &request).await.ok()?;
+        let leader = view.summary.leader.filter(|&leader| leader != self.storage.id)?;
+        if view.seen_by == leader {
+            return Some(view);
+        }
+        // The leader may have joined after this node left and be unknown here. Relay through the node that
+        // responded.
+        let view: GroupView = self
+            .admin
+            .call_node(view.seen_by, &AdminRequest::GroupAtLeader { group }, ADMIN_RPC_TIMEOUT)
+            .await
+            .ok()?;
+        (view.summary.leader == Some(view.seen_by)).then_some(view)
+    }
+
+    /// Stops and deletes the local replica if the leader confirms that this node is not in the group. A node
+    /// that is not in the meta group has been removed from the cluster, and stops.
+    pub(crate) async fn retire(&self, group: GroupId) {
+        let Some(view) = self.remote_leader_view(group).await else { return };
+        let mut members = view.summary.voters.iter().chain(&view.summary.learners);
+        if members.any(|&node| node == self.storage.id) {
+            return;
+        }
+        if group == META_GROUP {
+            self.storage.fail(format!(
+                "node {} was removed from its cluster; to join again as a new node, delete its data directory {} \
+                 (in Kubernetes, the pod's PersistentVolumeClaim and then the pod), and start it with a new --id \
+                 or with --auto-id",
+                self.storage.id,
+                self.storage.config.data_dir.display()
+            ));
+            return self.storage.replicas.close(group).await;
+        }
+        let excluded = self.is_excluded(group);
+        let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+        match self.storage.replicas.retire(group, excluded, save_floor).await {
+            Ok(true) => tracing::info!(group, "deleted the local replica"),
+            Ok(false) => {
+                tracing::info!(group, "replica stopped; its data is kept because the group may still need it")
+            }
+            Err(error) => tracing::warn!(group, "failed to delete the replica's data: {error:#}"),
+        }
+    }
+
+    async fn is_excluded(&self, group: GroupId) -> bool {
+        let request = AdminRequest::Excludes { group, node: self.storage.id };
+        self.admin.query_leader(group, &request).await.unwrap_or(false)
+    }
+
+    pub(crate) async fn retire_removed(&self, metadata: &ClusterMetadata) {
+        for &group in &metadata.removed_groups {
+            if self.storage.replicas.get(group).is_none() {
+                continue;
+            }
+            let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+            if let Err(error) =
+                self.storage.replicas.retire(group, std::future::ready(true), save_floor).await
+            {
+                tracing::warn!(group, "failed to delete the replica of a removed group: {error:#}");
+            }
+        }
+    }
+
+    /// Records whether a replica is leaderless and, if so, returns since when.
+    fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
+        let mut all = self.leaderless.lock();
+        if is_leaderless {
+            return Some(*all.entry(group).or_insert_with(Instant::now));
+        }
+        all.remove(&group);
+        None
+    }
+}

@@ -1,0 +1,233 @@
+//! Adding and removing data groups.
+//!
+//! A new group starts with one voter, which initialises it on seeing it in the cluster metadata. The other
+//! replicas are added by ordinary membership changes, and then slots migrate to it. A group is removed only
+//! after all its slots have migrated away.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_base::limits::REPLICAS_MAX;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::Operation;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
+use quorate_node::errors::conflict;
+use quorate_node::limits::ADMIN_RPC_TIMEOUT;
+use quorate_node::meta_group::store::{MetadataChange, unknown_group};
+use quorate_node::metadata::ClusterMetadata;
+use quorate_state::command::{AssignSlots, Command, Reply};
+use quorate_state::map::SlotSet;
+use tokio::time::{Instant, sleep};
+
+use super::Migration;
+use crate::admin_requests::GroupChange;
+use crate::limits::{CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
+use crate::membership::is_transient;
+use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
+
+impl Migration {
+    /// Starts adding groups and migrating a share of the slots to each. From then on, the rebalancer adds none.
+    pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
+        if !(1..=GROUPS_ADDED_MAX).contains(&count) {
+            let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
+            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+        }
+        let operation = self.operations.create("add-groups", None, None);
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move {
+            for added in 0..count {
+                let detail = format!("{added} of {count} groups created");
+                if !migration
+                    .operations
+                    .refresh(&started.id, |operation| operation.detail.clone_from(&detail))
+                    .await?
+                {
+                    return Err(conflict(format!("cancelled; {detail}")));
+                }
+                migration.add_group().await?;
+            }
+            migration.migrate_until(&started, |metadata| metadata.balanced_table()).await?;
+            migration.all_have_slots().await
+        });
+        Ok(operation)
+    }
+
+    /// Starts adding groups for the rebalancer until there are `total`, and migrating a share of the slots to
+    /// each. If this is interrupted, the rebalancer's ordinary rules complete it.
+    pub(crate) async fn grow_to(self: &Arc<Self>, total: usize, reason: String) -> Result<Operation> {
+        let operation =
+            Operation { reason: Some(reason), ..self.operations.create("add-groups", None, None) };
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move {
+            loop {
+                let (metadata, _) = migration.metadata.read().await?;
+                if !metadata.is_running(&started.id) {
+                    return Err(conflict("cancelled".to_owned()));
+                }
+                if !metadata.rebalances || !metadata.adds_groups || metadata.groups.len() >= total {
+                    break;
+                }
+                migration.add_group().await?;
+            }
+            migration.migrate_until(&started, |metadata| metadata.rebalancing_target()).await
+        });
+        Ok(operation)
+    }
+
+    /// Fails if a group is left without slots because too few nodes are up for all its replicas.
+    async fn all_have_slots(&self) -> Result<()> {
+        let (metadata, _) = self.metadata.read().await?;
+        let with_slots = metadata.groups_with_slots();
+        let empty = metadata.groups.keys().find(|group| !with_slots.contains(group));
+        empty.map_or(Ok(()), |group| {
+            let detail = format!(
+                "group {group} has too few replicas to get slots; unless `quorate rebalance status` says paused, it gets them \
+                 once another node is up"
+            );
+            Err(conflict(detail))
+        })
+    }
+
+    /// Adds a group without slots, and waits until it has all its replicas.
+    async fn add_group(&self) -> Result<GroupId> {
+        let (metadata, _) = self.metadata.read().await?;
+        let first = self.current_placement(&metadata).node_for_new_group();
+        let first = first.ok_or_else(|| {
+            conflict(format!(
+                "every node is down, full or has the maximum of {REPLICAS_MAX} replicas; add a node"
+            ))
+        })?;
+        let group = self
+            .metadata
+            .update(|metadata| match metadata.add_group(first) {
+                Some(group) => Ok(MetadataChange::Write(group)),
+                None => Err(conflict("the cluster already has the maximum number of groups".to_owned())),
+            })
+            .await?;
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            let (metadata, _) = self.metadata.read().await?;
+            let is_led = self.admin.view_from_leader(group).await.is_ok();
+            match self.current_placement(&metadata).missing_replica(group).filter(|_| is_led) {
+                None if is_led => return Ok(group),
+                Some(node) => match self.membership.await_change(group, GroupChange::AddVoter(node)).await {
+                    Err(error) if is_transient(&error) && Instant::now() < until => {
+                        sleep(OPERATION_POLL).await;
+                    }
+                    changed => changed?,
+                },
+                None if Instant::now() < until => sleep(OPERATION_POLL).await,
+                None => return Err(conflict(format!("group {group} has no leader"))),
+            }
+        }
+    }
+
+    /// Returns the current replica placement, treating every reachable node as eligible for replicas.
+    fn current_placement(&self, metadata: &ClusterMetadata) -> Placement {
+        let trust = |node: NodeId| {
+            if metadata.drained.contains(&node) {
+                NodeTrust::Lost
+            } else if self.storage.is_alive(node) && metadata.may_join_groups(node) {
+                NodeTrust::Stable
+            } else {
+                NodeTrust::Suspect
+            }
+        };
+        let nodes = metadata.nodes.iter();
+        let nodes = nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) }));
+        let groups = metadata.groups.iter();
+        let groups = groups
+            .map(|(&id, voters)| (id, PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() }));
+        Placement {
+            replication_factor: metadata.replication_factor,
+            nodes: nodes.collect(),
+            groups: groups.collect(),
+            sentinel_master: metadata.sentinel_master,
+        }
+    }
+
+    /// Initialises newly added groups. A group that has ever owned slots is never reinitialised.
+    pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
+        let alone = BTreeSet::from([self.storage.id]);
+        let new = metadata.groups.iter().filter(|(group, _)| !metadata.slot_epochs.contains_key(group));
+        for (&group, _) in new.filter(|(_, nodes)| **nodes == alone) {
+            let initialized = async {
+                let replica = self.storage.replicas.open(group).await?;
+                if replica.status().is_pristine().await {
+                    replica.members().initialize(&alone).await.map_err(|error| anyhow::anyhow!("{error}"))?;
+                    tracing::info!(group, "group created");
+                }
+                anyhow::Ok(())
+            };
+            if let Err(error) = initialized.await {
+                tracing::warn!(group, "failed to create the group: {error:#}");
+            }
+        }
+    }
+
+    /// Starts removing a group. Its slots migrate to the remaining groups. From then on, the rebalancer adds none.
+    pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await?;
+        if !metadata.groups.contains_key(&group) {
+            return Err(unknown_group(group));
+        }
+        if metadata.groups_with_slots().iter().all(|&other| other == group) {
+            return Err(conflict(format!(
+                "cannot remove group {group}: no other group owns slots and could take its \
+                    slots"
+            ))
+            .group(group));
+        }
+        let operation = self.operations.create("remove-group", Some(group), None);
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations
+            .spawn(&operation, async move { migration.empty_and_close(&started, &metadata, group).await });
+        Ok(operation)
+    }
+
+    async fn empty_and_close(
+        &self,
+        operation: &Operation,
+        metadata: &ClusterMetadata,
+        group: GroupId,
+    ) -> Result<()> {
+        let others = |metadata: &ClusterMetadata| {
+            let mut others = metadata.groups_with_slots();
+            others.remove(&group);
+            metadata.table().balanced_among(&others)
+        };
+        if !self.failed_to_start(metadata, group).await {
+            self.migrate_until(operation, others).await?;
+            while !self.close_group(group).await? {
+                // Slots may have arrived at the last moment, or another group may still need a transaction
+                // decision from this one.
+                sleep(OPERATION_POLL).await;
+                self.migrate_until(operation, others).await?;
+            }
+        }
+        self.metadata.modify(|metadata| metadata.forget_group(group)).await
+    }
+
+    /// Closes a group to new slots. Returns `false` if it still owns some, or stores a transaction decision
+    /// that another group may need.
+    async fn close_group(&self, group: GroupId) -> Result<bool> {
+        let close = Command::AssignSlots(AssignSlots { epoch: AssignSlots::LAST, slots: SlotSet::none() });
+        let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
+        let response = self.requests.write_group(group, Batch::new(&[close]), deadline).await?;
+        Ok(response.replies == [Reply::Done])
+    }
+
+    /// Returns whether a new group lost its first voter before gaining a second. Such a group has never owned
+    /// a slot, because only fully replicated groups receive any.
+    async fn failed_to_start(&self, metadata: &ClusterMetadata, group: GroupId) -> bool {
+        let is_new = metadata.groups[&group].len() == 1 && !metadata.groups_with_slots().contains(&group);
+        is_new && self.admin.view_from_leader(group).await.is_err()
+    }
+}

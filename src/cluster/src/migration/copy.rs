@@ -1,0 +1,488 @@
+//! The source side of an online slot migration: copies slots to another group while clients keep using them.
+//!
+//! The source copies a frozen view and then the keys changed since, in rounds. Clients wait only during the
+//! cut-over: from when the source stops serving the slots until the destination has the last changes.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use quorate_base::key::Key;
+use quorate_base::{GroupId, blocking};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
+use quorate_node::errors::nothing_written;
+use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
+use quorate_node::routing::Requests;
+use quorate_node::txn::resolver::DecidedTxn;
+use quorate_state::command::{
+    AcquireSlots, Command, Content, CopySlots, Rejection, ReleaseSlots, Reply, TxnId,
+};
+use quorate_state::map::{CopiedKey, Position, SlotSet};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::large_values::{SentCollections, is_large};
+use crate::limits::{
+    CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
+    MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR,
+    MIGRATION_KEEPALIVE_INTERVAL, MIGRATION_ROUNDS_MAX, MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR,
+    MIGRATION_THROTTLE_PAUSE_MAX, migration_idle_step_bytes,
+};
+
+/// The result of a migration step: the slots that changed owner.
+#[derive(Debug)]
+pub(crate) struct MigratedSlots {
+    pub(crate) slots: SlotSet,
+    /// The new slot epochs of the source and the destination.
+    pub(crate) epochs: [u64; 2],
+}
+
+/// The position of the next keys to copy, or `None` when all have been read.
+type UnreadKeys = Option<Position>;
+
+/// The encoded keys of one read, and the keys that were left out because their values are large.
+type ReadKeys = (Vec<Batch>, Vec<Key>);
+
+/// The destination group of a migration in progress. Nothing is decided until the commit is sent to it.
+struct Destination<'a> {
+    copier: &'a SlotCopier,
+    group: GroupId,
+    id: TxnId,
+    /// How far the destination's clock is ahead of the source's, in ms.
+    ahead_ms: i64,
+    /// A group time that the destination has reached, in ms.
+    time_ms: u64,
+    sent: SentCollections,
+}
+
+/// Throttles a copy while other writes use this node's disk. It checks the log after each round of chunks.
+struct CopyThrottle<'a> {
+    copier: &'a SlotCopier,
+    /// The number of chunks in flight, which is also the size of a round.
+    concurrency: usize,
+    /// When the round started. `entries` is the log's entry count at that time, and `chunks` counts the
+    /// chunks applied since.
+    started: Instant,
+    entries: u64,
+    chunks: usize,
+    /// Whether the copy has been running at full speed without seeing other writes.
+    was_undisturbed: bool,
+}
+
+impl<'a> CopyThrottle<'a> {
+    /// Starts a round, at full concurrency if the disk was idle in the last one.
+    fn begin(copier: &'a SlotCopier) -> Self {
+        let is_idle = copier.is_disk_idle();
+        Self {
+            copier,
+            was_undisturbed: is_idle,
+            concurrency: if is_idle { MIGRATION_CHUNKS_IN_FLIGHT } else { 1 },
+            started: Instant::now(),
+            entries: copier.requests.storage.entries_written(),
+            chunks: 0,
+        }
+    }
+
+    /// Counts an applied chunk. Returns `true` if it completes a round that saw other writes.
+    fn must_pause(&mut self) -> bool {
+        self.chunks += 1;
+        if self.chunks < self.concurrency {
+            return false;
+        }
+        // Allow some slack: the copy's own entries may reach the local log before they are applied, or after
+        // a majority has acknowledged them.
+        self.entries += self.chunks as u64;
+        let are_others =
+            self.copier.requests.storage.entries_written() > self.entries + self.concurrency as u64;
+        *self.copier.disk_seen_idle.lock() = (!are_others).then(Instant::now);
+        if !are_others {
+            self.begin_round(self.concurrency > 1);
+        }
+        are_others
+    }
+
+    /// Pauses to leave the disk to other writes. No chunk may be in flight, or the next round would end
+    /// immediately and miss them.
+    ///
+    /// A copy that was undisturbed only reduces its concurrency the first time, since the writes may have
+    /// been the cluster's own few entries.
+    async fn pause(&mut self) {
+        if !self.was_undisturbed {
+            let pause =
+                (self.started.elapsed() * MIGRATION_THROTTLE_FACTOR).min(MIGRATION_THROTTLE_PAUSE_MAX);
+            tracing::debug!(?pause, "pausing the slot migration because of other writes");
+            sleep(pause).await;
+        }
+        self.begin_round(false);
+    }
+
+    fn begin_round(&mut self, was_undisturbed: bool) {
+        let next = Self::begin(self.copier);
+        *self = Self { was_undisturbed, entries: next.entries.max(self.entries), ..next };
+    }
+}
+
+/// Copies slots from the groups that this node leads.
+pub(super) struct SlotCopier {
+    requests: Arc<Requests>,
+    /// When a copy last saw no other writes to the log. Cleared when it sees any.
+    disk_seen_idle: Mutex<Option<Instant>>,
+}
+
+impl SlotCopier {
+    pub(super) fn new(requests: Arc<Requests>) -> Self {
+        Self { requests, disk_seen_idle: Mutex::default() }
+    }
+
+    /// Migrates as many of these slots as can be copied quickly. If the outcome is unknown, the groups
+    /// resolve the ownership themselves.
+    pub(super) async fn migrate_slots(
+        &self,
+        replica: &Arc<Group>,
+        to: GroupId,
+        slots: &SlotSet,
+    ) -> Result<MigratedSlots> {
+        let (from, id) = (replica.id(), TxnId(random::bits128()));
+        let bytes = if self.is_disk_idle() {
+            migration_idle_step_bytes(self.requests.config.memory_max)
+        } else {
+            MIGRATION_STEP_BYTES
+        };
+        let followed = MigrationSource::begin(replica, slots, bytes);
+        let result = self.copy_and_cut_over(&followed, to, id).await;
+        let is_unknown = result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
+        if !is_unknown {
+            let commits = result.is_ok();
+            let groups = if commits { vec![from] } else { vec![from, to] };
+            self.requests.resolve_later(DecidedTxn {
+                id,
+                commits,
+                groups,
+                decider: commits.then_some(to),
+                _round: None,
+            });
+        }
+        result
+    }
+
+    /// Returns whether a migration has recently seen no other writes to this node's log.
+    fn is_disk_idle(&self) -> bool {
+        self.disk_seen_idle.lock().is_some_and(|seen| seen.elapsed() < MIGRATION_IDLE_VALID_FOR)
+    }
+
+    async fn copy_and_cut_over(
+        &self,
+        followed: &MigrationSource,
+        to: GroupId,
+        id: TxnId,
+    ) -> Result<MigratedSlots> {
+        let mut destination = Destination::begin(self, followed, to, id).await?;
+        let (time_ms, large) = destination.copy_all(followed).await?;
+        destination.time_ms = time_ms;
+        for keys in large.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
+            destination.copy(followed.copy_keys(keys.iter().cloned()), followed.replica().now_ms()).await?;
+        }
+        // Catch up on the keys changed meanwhile, so that few are left for the cut-over.
+        for _ in 0..MIGRATION_ROUNDS_MAX {
+            let changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
+            let is_little = changed.len() <= MIGRATION_DIRTY_KEYS_MAX;
+            let chunks = destination.copy(changed, followed.replica().now_ms()).await?;
+            if is_little && chunks <= CATCH_UP_CHUNKS_MAX {
+                break;
+            }
+        }
+        // Cut-over: the source stops serving the slots, so the next set of changed keys is the last.
+        release_slots(followed, to, id).await?;
+        // Keys can still expire. Read the changed keys first, so that the removal versions read next cover
+        // any key omitted here.
+        let mut changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
+        changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
+        let given = followed.released_by(id).ok_or_else(tracking_lost)?;
+        changed.retain(|copied| given.slots.contains(copied.key.slot()));
+        destination.commit(followed.replica().id(), given, changed).await
+    }
+}
+
+impl<'a> Destination<'a> {
+    async fn begin(
+        copier: &'a SlotCopier,
+        followed: &MigrationSource,
+        group: GroupId,
+        id: TxnId,
+    ) -> Result<Self> {
+        let mut destination = Self {
+            copier,
+            group,
+            id,
+            ahead_ms: 0,
+            time_ms: 0,
+            sent: SentCollections::new(copier.requests.storage.clone(), followed.replica().id()),
+        };
+        // Once leadership is confirmed, the local clock is the source's group time.
+        let confirmed = followed.replica().reads().confirm(LeadershipProof::Quorum).await;
+        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        let begins = Some(followed.slots().clone());
+        let begin = Command::CopySlots(CopySlots { id, start: begins, keys: Vec::new() });
+        destination.apply(begin).await.map_err(nothing_written)?;
+        destination.compare_clocks(followed.replica()).await?;
+        Ok(destination)
+    }
+
+    /// Estimates how far the destination's clock is ahead of the source's. The estimate is too low by the
+    /// response latency, so a key that expired at the source never reappears at the destination.
+    async fn compare_clocks(&mut self, owner: &Group) -> Result<()> {
+        let mut shortest = Duration::MAX;
+        for _ in 0..CLOCKS_COMPARED_MAX {
+            let sent_at = Instant::now();
+            let nothing = CopySlots { id: self.id, start: None, keys: Vec::new() };
+            self.apply(Command::CopySlots(nothing)).await.map_err(nothing_written)?;
+            if sent_at.elapsed() < shortest {
+                shortest = sent_at.elapsed();
+                self.ahead_ms = self.time_ms.wrapping_sub(owner.now_ms()) as i64 - 1;
+            }
+            if shortest <= CLOCKS_COMPARED_WITHIN {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, command: Command) -> Result<Reply> {
+        let (reply, time_ms) = self.apply_batch(Batch::new(&[command])).await?;
+        self.time_ms = time_ms;
+        Ok(reply)
+    }
+
+    /// Applies a one-command batch at the destination. Returns the reply and the group time.
+    async fn apply_batch(&self, batch: Batch) -> Result<(Reply, u64)> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let mut response = self.copier.requests.write_group(self.group, batch, deadline).await?;
+        match response.replies.pop() {
+            Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
+            Some(reply) => Ok((reply, response.time_ms)),
+            None => Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: a Raft group sent no reply to a \
+                write",
+            )
+            .group(self.group)),
+        }
+    }
+
+    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks of large values.
+    async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: u64) -> Result<u64> {
+        let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
+        self.sent.forget(&keys);
+        let chunks = split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms);
+        let times = try_join_all(chunks.into_iter().map(|keys| self.send(encoded(self.id, keys)))).await?;
+        self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
+        self.copy_large(&large, Some(now_ms)).await
+    }
+
+    /// Sends keys with large values, a few at a time. Returns the number of chunks.
+    async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<u64>) -> Result<u64> {
+        let mut total = 0;
+        for some in keys.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
+            let mut sends = Vec::with_capacity(some.len());
+            for copied in some {
+                sends.push(self.send_large(copied.clone(), now_ms));
+            }
+            let sent = tokio::select! {
+                biased;
+                sent = try_join_all(sends) => sent?,
+                error = self.keep_alive() => return Err(error),
+            };
+            for (chunks, time_ms) in sent {
+                total += chunks;
+                self.time_ms = self.time_ms.max(time_ms);
+            }
+        }
+        Ok(total)
+    }
+
+    /// Stages a value and gives it to its key. Returns the number of chunks and the destination's group time.
+    async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
+        let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
+        // The field deadlines of a hash travel in its chunks.
+        entry.content.shift_field_deadlines(self.ahead_ms);
+        let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
+        let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let staged = self.copier.requests.stage(self.group, start, writer, &mut deadline).await?;
+        entry.content = Content::Staged(staged.id);
+        entry.value = Bytes::new();
+        let time_ms = self.send(encoded(self.id, vec![copied.shifted(self.ahead_ms)])).await?;
+        Ok((staged.chunks(), time_ms))
+    }
+
+    /// Keeps the destination from dropping the copied keys as abandoned. Returns only if that fails.
+    async fn keep_alive(&self) -> Error {
+        loop {
+            sleep(MIGRATION_KEEPALIVE_INTERVAL).await;
+            if let Err(error) = self.send(encoded(self.id, Vec::new())).await {
+                return error;
+            }
+        }
+    }
+
+    /// Sends one chunk and returns the destination's group time.
+    async fn send(&self, chunk: Batch) -> Result<u64> {
+        Ok(self.apply_batch(chunk).await.map_err(nothing_written)?.1)
+    }
+
+    /// Sends the keys of the slots, except those with large values, which it returns with the destination's group
+    /// time. Reading and sending are pipelined, so that CPU and disk work concurrently.
+    async fn copy_all(&self, followed: &MigrationSource) -> Result<(u64, Vec<Key>)> {
+        let mut large = Vec::new();
+        let read = |rest| self.read(followed, rest);
+        let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());
+        let (mut throttle, mut in_flight) = (CopyThrottle::begin(self.copier), FuturesUnordered::new());
+        let mut time_ms = self.time_ms;
+        loop {
+            tokio::select! {
+                biased;
+                Some(applied_ms) = in_flight.next() => {
+                    time_ms = time_ms.max(applied_ms?);
+                    if throttle.must_pause() {
+                        while let Some(applied_ms) = in_flight.next().await {
+                            time_ms = time_ms.max(applied_ms?);
+                        }
+                        throttle.pause().await;
+                    }
+                }
+                Some(keys) = unsent.next(), if in_flight.len() < throttle.concurrency => {
+                    let (chunks, left_out) = keys?;
+                    large.extend(left_out);
+                    in_flight.extend(chunks.into_iter().map(|chunk| self.send(chunk)));
+                }
+                else => return Ok((time_ms, large)),
+            }
+        }
+    }
+
+    /// Returns the next chunks and the position after them, or `None` at the end. Reads and encodes on a
+    /// blocking thread, because this one serves clients and would limit the copy's speed.
+    async fn read(
+        &self,
+        followed: &MigrationSource,
+        rest: UnreadKeys,
+    ) -> Result<Option<(ReadKeys, UnreadKeys)>> {
+        let Some(from) = rest else { return Ok(None) };
+        let bytes =
+            if self.copier.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
+        let (map, slots, id, ahead_ms) =
+            (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
+        let read = blocking::run(move || {
+            let (keys, rest) = map.migration_source().copy_chunk(&slots, from, bytes);
+            let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
+            let chunks = split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys));
+            let read: ReadKeys = (chunks.collect(), large.into_iter().map(|copied| copied.key).collect());
+            Some((read, rest))
+        });
+        read.await.map_err(|error| {
+            Error::not_applied(ErrorKind::Internal, format!("failed to read the migrating keys: {error}"))
+        })
+    }
+
+    /// Commits the migration at the destination, along with the last changed keys.
+    async fn commit(
+        mut self,
+        from: GroupId,
+        given: ReleasedSlots,
+        changed: Vec<CopiedKey>,
+    ) -> Result<MigratedSlots> {
+        let started_ms = self.time_ms;
+        let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
+        // Without heartbeats, the source would abort a cut-over that takes a few more round trips.
+        let _heartbeats = (!large.is_empty()).then(|| self.copier.requests.send_txn_heartbeats(self.id));
+        self.copy_large(&large, None).await?;
+        let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
+        let keys = chunks.pop().unwrap_or_default();
+        let ReleasedSlots { slots, epoch, version, removed, invalidated } = given;
+        // The source aborts a cut-over that takes too long, so its duration must not grow with the number of batches.
+        let mut batches: Vec<Batch> = chunks.into_iter().map(|keys| encoded(self.id, keys)).collect();
+        batches
+            .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
+        try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
+        let (id, taken) = (self.id, slots.clone());
+        let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
+        match self.apply(Command::AcquireSlots(take)).await? {
+            Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
+            _ => Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: unexpected reply to a slot migration \
+                    step",
+            )
+            .group(self.group)),
+        }
+    }
+}
+
+fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
+    let (mut chunks, mut size) = (Vec::new(), bytes);
+    for copied in keys {
+        // A value that fills a chunk gets one of its own.
+        if size.max(copied.bytes()) >= bytes {
+            chunks.push(Vec::new());
+            size = 0;
+        }
+        size += copied.bytes();
+        if let Some(chunk) = chunks.last_mut() {
+            chunk.push(copied.shifted(ahead_ms));
+        }
+    }
+    chunks
+}
+
+fn encoded(id: TxnId, keys: Vec<CopiedKey>) -> Batch {
+    Batch::new(&[Command::CopySlots(CopySlots { id, start: None, keys })])
+}
+
+/// Makes the source group stop serving the migrating slots. Retries for a while if transactions have locked
+/// keys in all of them.
+async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Result<()> {
+    let replica = followed.replica();
+    let give = Command::ReleaseSlots(ReleaseSlots { id, coordinator: to, slots: followed.slots().clone() });
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let mut latch = None;
+    loop {
+        // Propose locally instead of routing: the local map must reflect the release.
+        let response = replica.propose(Batch::new(std::slice::from_ref(&give))).await;
+        drop(latch.take());
+        let reply = response.map_err(|error| not_given(replica.id(), &error))?.replies.pop();
+        match reply {
+            Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
+                sleep(ROUTE_PAUSE).await;
+                // Pipelines can keep a busy key locked without a gap. A latch holds back the next transaction.
+                let keys = replica.map().read().txns().locked_keys_in(followed.slots());
+                let latched = timeout_at(deadline, replica.latches().acquire(random::bits64(), &keys)).await;
+                latch = latched.ok().and_then(|ticket| ticket.ok());
+            }
+            Some(Reply::Rejected(rejection)) => return Err(refused(replica.id(), &rejection)),
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn not_given(group: GroupId, error: &ProposeError) -> Error {
+    Error::not_applied(ErrorKind::NoLeader, format!("the slots were not migrated: {error}")).group(group)
+}
+
+fn refused(group: GroupId, rejection: &Rejection) -> Error {
+    Error::not_applied(ErrorKind::Conflict, format!("group {group} rejected the slot migration: {rejection}"))
+        .group(group)
+}
+
+fn tracking_lost() -> Error {
+    Error::not_applied(
+        ErrorKind::Conflict,
+        "slot migration aborted: the keys changed too much while they \
+        were copied; try again",
+    )
+}

@@ -1,0 +1,105 @@
+//! The large values of a slot migration, which are staged in chunks instead of being sent with their keys.
+//!
+//! The source keeps a copy-on-write clone of each collection that it has sent, and sends only the changes when the key is
+//! dirty. A string is sent again as a whole.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_base::chunk_size::chunk_bytes;
+use quorate_base::key::Key;
+use quorate_base::{GroupId, mutant};
+use quorate_node::storage::{Frozen, FrozenView, FrozenViews, Purpose, Storage};
+use quorate_state::chunk::{Value, ValueWriter};
+use quorate_state::command::{Content, StageStart};
+use quorate_state::map::{CopiedKey, Entry};
+
+use crate::limits::{MIGRATION_SHORT_TTL_MS, MIGRATION_STAGED_CHUNKS_MIN};
+
+/// The large collections that the destination has.
+pub(super) struct SentCollections {
+    storage: Arc<Storage>,
+    source: GroupId,
+    sent: Mutex<BTreeMap<Key, SentCollection>>,
+}
+
+struct SentCollection {
+    /// The ID of the frozen view with the clone.
+    view: u64,
+    version: u64,
+    /// Whether the destination has the key without its deadline.
+    lacks_deadline: bool,
+}
+
+impl Drop for SentCollections {
+    fn drop(&mut self) {
+        for sent in self.sent.get_mut().values() {
+            self.storage.views.remove(sent.view);
+        }
+    }
+}
+
+/// Returns whether a key's value must be staged.
+pub(super) fn is_large(copied: &CopiedKey) -> bool {
+    let bytes = copied.entry.as_ref().map_or(0, Entry::uncompressed_bytes);
+    bytes > MIGRATION_STAGED_CHUNKS_MIN * chunk_bytes()
+}
+
+impl SentCollections {
+    pub(super) fn new(storage: Arc<Storage>, source: GroupId) -> Self {
+        Self { storage, source, sent: Mutex::default() }
+    }
+
+    /// Returns the chunks that give the destination this value, and assumes that they arrive.
+    ///
+    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near deadline is removed from the entry.
+    /// Otherwise a collection whose TTL is renewed all the time could expire at the destination in every round.
+    pub(super) fn send(
+        &self,
+        key: &Key,
+        entry: &mut Entry,
+        now_ms: Option<u64>,
+    ) -> (StageStart, ValueWriter) {
+        let value = Value::of(entry);
+        let base = self.sent.lock().remove(key);
+        let base = base.and_then(|base| Some((self.storage.views.take(base.view)?, base.version)));
+        if matches!(value.content, Content::Collection(_)) {
+            let is_near = |deadline: &mut u64| {
+                now_ms.is_some_and(|now_ms| deadline.saturating_sub(now_ms) < MIGRATION_SHORT_TTL_MS)
+            };
+            let lacks_deadline = entry.deadline.take_if(is_near).is_some();
+            let (view, version) = (FrozenViews::new_id(), entry.version);
+            let data = Frozen::Value { key: key.clone(), version, value: value.clone() };
+            // Such a view has no pieces, and is never refused.
+            let clone = FrozenView::new(Purpose::Migration, self.source, data, |_, _| Ok(Bytes::new()));
+            let _ = self.storage.views.insert(view, clone);
+            self.sent.lock().insert(key.clone(), SentCollection { view, version, lacks_deadline });
+            if let Some((base, version)) = base {
+                let value = if mutant!(ForgetCollectionChanges) { base.clone() } else { value };
+                let start = StageStart::ChangesToKey { key: key.clone(), version };
+                return (start, ValueWriter::changes(&base, value, chunk_bytes()));
+            }
+        }
+        (StageStart::Value { bytes: value.stored_bytes() as u64 }, ValueWriter::new(value, chunk_bytes()))
+    }
+
+    /// Forgets the keys that are replaced with these small values or removals.
+    pub(super) fn forget(&self, keys: &[CopiedKey]) {
+        let mut sent = self.sent.lock();
+        for copied in keys {
+            if let Some(forgotten) = sent.remove(&copied.key) {
+                self.storage.views.remove(forgotten.view);
+            }
+        }
+    }
+
+    /// Returns the keys that the cut-over must send in addition to `changed`, which is sorted by key.
+    pub(super) fn lacking_deadlines(&self, changed: &[CopiedKey]) -> Vec<Key> {
+        let is_changed = |key: &Key| changed.binary_search_by(|copied| copied.key.cmp(key)).is_ok();
+        let sent = self.sent.lock();
+        let keys = sent.iter().filter(|(key, sent)| sent.lacks_deadline && !is_changed(key));
+        keys.map(|(key, _)| key.clone()).collect()
+    }
+}

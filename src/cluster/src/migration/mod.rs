@@ -1,0 +1,256 @@
+//! Drives slot migrations and keeps the slot table up to date. A migration proceeds in steps, each of which
+//! leaves the cluster consistent.
+//!
+//! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader updates
+//! the table after each step. If it fails to, the destination's leader does.
+
+mod add_remove_groups;
+pub(crate) mod copy;
+mod large_values;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use copy::SlotCopier;
+use quorate_base::GroupId;
+use quorate_base::slot::SLOTS;
+use quorate_common::api_types::Operation;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Group, LeadershipProof};
+use quorate_node::errors::{conflict, partly_applied};
+use quorate_node::limits::ADMIN_RPC_TIMEOUT;
+use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
+use quorate_node::metadata::ClusterMetadata;
+use quorate_node::routing::Requests;
+use quorate_node::slot_ring::SlotTable;
+use quorate_node::storage::Storage;
+use quorate_state::command::Condition;
+use quorate_state::map::{SlotSet, SlotSpan};
+use tokio::time::{Instant, sleep};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::limits::{MIGRATION_LONG_STEPS_MAX, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
+use crate::membership::{GroupLocks, Membership};
+use crate::migration::copy::MigratedSlots;
+use crate::operations::Operations;
+
+/// Migrates slots, and adds and removes groups.
+pub struct Migration {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    copier: SlotCopier,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    membership: Arc<Membership>,
+    migrating: GroupLocks,
+}
+
+impl Migration {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Self {
+            storage,
+            copier: SlotCopier::new(requests.clone()),
+            requests,
+            metadata,
+            admin,
+            operations,
+            membership,
+            migrating: GroupLocks::default(),
+        }
+    }
+
+    /// Starts migrating slots to a group.
+    pub async fn move_slots(self: &Arc<Self>, span: SlotSpan, to: GroupId) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await?;
+        if !metadata.groups.contains_key(&to) {
+            return Err(unknown_group(to));
+        }
+        if span.0 > span.1 || span.1 >= SLOTS {
+            let detail = format!("invalid slot range: expected first <= last <= {}", SLOTS - 1);
+            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+        }
+        let slots: SlotSet = (span.0..=span.1).collect();
+        let operation = self.operations.create("move-slots", Some(to), None);
+        self.start_migration(operation, move |metadata| metadata.table().with(&slots, to)).await
+    }
+
+    /// Records an operation and migrates slots in the background until the table matches `target`.
+    pub(crate) async fn start_migration(
+        self: &Arc<Self>,
+        operation: Operation,
+        target: impl Fn(&ClusterMetadata) -> SlotTable + Send + Sync + 'static,
+    ) -> Result<Operation> {
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move { migration.migrate_until(&started, target).await });
+        Ok(operation)
+    }
+
+    async fn record_migration_start(&self, operation: &Operation) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let detail = "a slot migration is already in progress; wait for it or cancel it";
+                let is_free = metadata.begin_migration(operation);
+                let running = || Error::not_applied(ErrorKind::OperationRunning, detail);
+                is_free.then_some(MetadataChange::Write(())).ok_or_else(running)
+            })
+            .await
+    }
+
+    async fn migrate_until(
+        &self,
+        operation: &Operation,
+        target: impl Fn(&ClusterMetadata) -> SlotTable,
+    ) -> Result<()> {
+        let started = Instant::now();
+        let (mut moved, mut since) = (0, started);
+        let mut long_steps = 0;
+        let mut left_before = u32::MAX;
+        loop {
+            let (metadata, _) = self.metadata.read().await?;
+            let (table, target) = (metadata.table(), target(&metadata));
+            let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
+            let left = table.distance(&target) as u32;
+            // A long step may have succeeded after its call timed out.
+            if left < left_before {
+                long_steps = 0;
+            }
+            left_before = left;
+            let progress = progress(moved, left, started.elapsed());
+            let detail = format!("{progress}; now from group {from} to group {to}");
+            let record_progress = |operation: &mut Operation| {
+                operation.detail.clone_from(&detail);
+                (operation.slots_moved, operation.slots_total) = (Some(moved), Some(moved + left));
+            };
+            if !self.operations.refresh(&operation.id, record_progress).await? {
+                return Err(conflict(format!("cancelled; {moved} slots moved")));
+            }
+            let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
+            let deadline = Instant::now() + MIGRATION_TIMEOUT;
+            let result = self.admin.call_leader::<u32>(from, &request, deadline).await;
+            // A step that copies a large value continues for as long as it makes progress.
+            let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
+            let is_long = Instant::now() >= deadline;
+            long_steps += usize::from(is_long);
+            if is_running || is_long && long_steps <= MIGRATION_LONG_STEPS_MAX {
+                since = Instant::now();
+            }
+            match result {
+                Ok(given) if given > 0 => (moved, since) = (moved + given, Instant::now()),
+                Err(error) if since.elapsed() > MIGRATION_TIMEOUT => return Err(error),
+                Ok(_) if since.elapsed() > MIGRATION_TIMEOUT => {
+                    let detail = format!("group {to} has not accepted the slots from group {from}");
+                    return Err(Error::not_applied(ErrorKind::Timeout, detail));
+                }
+                // Retry: a leader may have changed, the slots may be too contended, or the transfer may be
+                // undecided.
+                given => {
+                    tracing::debug!(?given, "slots not moved this time");
+                    sleep(MIGRATION_RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Migrates some of these slots from a group that this node leads. Returns how many were moved.
+    pub(crate) async fn migrate_slots_local(
+        &self,
+        from: GroupId,
+        to: GroupId,
+        spans: &[SlotSpan],
+    ) -> Result<u32> {
+        let no_leader =
+            || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.storage.id));
+        let replica =
+            self.storage.replicas.get(from).filter(|replica| replica.leads()).ok_or_else(no_leader)?;
+        let Some(_guard) = self.migrating.try_lock(from) else {
+            return Err(Error::not_applied(
+                ErrorKind::OperationRunning,
+                "the group is already migrating slots",
+            ));
+        };
+        let requested: SlotSet =
+            spans.iter().flat_map(|&(first, last)| first..=last.min(SLOTS - 1)).collect();
+        // Some slots may have moved already without the table showing it.
+        let slots = requested.intersection(replica.map().read().owned().1);
+        if slots.is_empty() {
+            self.record_slots(&replica).await?;
+            return Ok(0);
+        }
+        let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
+        self.metadata
+            .update(|metadata| {
+                let is_new = metadata.record_migration([from, to], epochs, &slots);
+                Ok(MetadataChange::write_if(is_new, ()))
+            })
+            .await
+            .map_err(partly_applied)?;
+        Ok(slots.len() as u32)
+    }
+
+    /// Corrects the slot table if a group that this node leads owns other slots than the table says.
+    pub(crate) async fn correct_table(&self, metadata: &ClusterMetadata) {
+        let table = metadata.table();
+        let differs = |group: &Arc<Group>| {
+            let map = group.map().read();
+            let (epoch, owned) = map.owned();
+            let known = metadata.slot_epochs.get(&group.id()).copied().unwrap_or(0);
+            epoch > known || !owned.without(&table.slots_of(group.id())).is_empty()
+        };
+        let led = self
+            .storage
+            .data_groups()
+            .filter(|group| group.leads() && metadata.groups.contains_key(&group.id()));
+        for group in led.filter(differs).collect::<Vec<_>>() {
+            let recorded = tokio::time::timeout(ADMIN_RPC_TIMEOUT, self.record_slots(&group)).await;
+            tracing::debug!(group = group.id(), ?recorded, "slots recorded");
+        }
+    }
+
+    async fn record_slots(&self, group: &Arc<Group>) -> Result<()> {
+        // Read the metadata before confirming leadership, so that the ownership is at least as new. Otherwise
+        // a slot that has since moved could be recorded for the wrong group.
+        let (mut metadata, version) = self.metadata.read().await?;
+        let confirmed = group.reads().confirm(LeadershipProof::Quorum).await;
+        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        let (epoch, owned) = {
+            let map = group.map().read();
+            let (epoch, owned) = map.owned();
+            (epoch, owned.clone())
+        };
+        if epoch > 0 && metadata.record_owned_slots(group.id(), epoch, &owned) {
+            self.metadata.write(&metadata, Condition::Version(version)).await?;
+        }
+        Ok(())
+    }
+}
+
+fn progress(moved: u32, left: u32, took: Duration) -> String {
+    let done = format!("{moved} of {} slots moved", moved + left);
+    match (took * left).checked_div(moved) {
+        Some(rest) => format!("{done}, about {} s left", rest.as_secs_f64().ceil()),
+        None => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_estimates_remaining_time() {
+        let took = Duration::from_secs(10);
+        assert_eq!(progress(0, 400, took), "0 of 400 slots moved");
+        assert_eq!(progress(100, 300, took), "100 of 400 slots moved, about 30 s left");
+    }
+}

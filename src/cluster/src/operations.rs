@@ -1,0 +1,215 @@
+//! Long-running admin operations. Their start, progress and result are recorded in the cluster metadata, so
+//! any node can report their state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
+use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
+use quorate_node::storage::Storage;
+use quorate_util::clock::wall_ms;
+use tokio::time::Instant;
+
+use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
+
+/// Length of the operation id prefix that identifies the process that started the operation.
+const RUN_ID_CHARS: usize = 16;
+
+/// The records of admin operations.
+pub struct Operations {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    /// Prefix of the ids of operations started by this process.
+    run_id: String,
+    /// The last heartbeat of each running admin operation, and when this node saw it.
+    seen: Mutex<BTreeMap<String, (u64, Instant)>>,
+}
+
+impl Operations {
+    pub(crate) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
+        Self { storage, metadata, run_id: random_id()[..RUN_ID_CHARS].to_owned(), seen: Mutex::default() }
+    }
+
+    /// Returns the current state of an operation.
+    pub async fn get(&self, id: &str) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+        let found = metadata.operations.into_iter().find(|operation| operation.id == id);
+        found.ok_or_else(|| {
+            Error::of_read(
+                ErrorKind::UnknownOperation,
+                format!(
+                    "admin operation {id} not \
+            found in the cluster's history of recent operations (such as slot migrations); check the id"
+                ),
+            )
+        })
+    }
+
+    /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
+    pub async fn wait(&self, id: &str, deadline: Instant) -> Result<Operation> {
+        loop {
+            let operation = self.get(id).await?;
+            if operation.state != OperationState::Running || Instant::now() >= deadline {
+                return Ok(operation);
+            }
+            tokio::time::sleep(OPERATION_POLL).await;
+        }
+    }
+
+    /// Runs the work of a recorded operation in the background, and records its result.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        operation: &Operation,
+        work: impl Future<Output = Result<()>> + Send + 'static,
+    ) {
+        let operations = self.clone();
+        let operation = operation.clone();
+        tokio::spawn(async move {
+            let result = operations.with_heartbeat(&operation, work).await;
+            operations.finish(operation, result).await;
+        });
+    }
+
+    pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
+        self.metadata.modify(|metadata| metadata.record(operation.clone())).await
+    }
+
+    /// Runs `work` while periodically refreshing the operation's record, so that it is not considered
+    /// abandoned.
+    pub(crate) async fn with_heartbeat<T>(&self, operation: &Operation, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = work => result,
+            never = self.heartbeat(operation) => match never {},
+        }
+    }
+
+    async fn heartbeat(&self, operation: &Operation) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(OPERATION_HEARTBEAT).await;
+            if let Err(error) = self.refresh(&operation.id, |_| ()).await {
+                tracing::debug!(%error, "operation not refreshed");
+            }
+        }
+    }
+
+    /// Refreshes an operation's heartbeat and lets `update` record its progress. Returns `false` if it is no
+    /// longer running, for example because it was cancelled.
+    pub(crate) async fn refresh(&self, id: &str, update: impl Fn(&mut Operation)) -> Result<bool> {
+        self.metadata
+            .update(|metadata| {
+                if !metadata.is_running(id) {
+                    return Ok(MetadataChange::Keep(false));
+                }
+                for operation in metadata.operations.iter_mut().filter(|operation| operation.id == id) {
+                    operation.updated_ms = wall_ms();
+                    update(operation);
+                }
+                Ok(MetadataChange::Write(true))
+            })
+            .await
+    }
+
+    /// Cancels a slot migration, the only kind of operation that can stop between steps.
+    pub async fn cancel(&self, id: &str) -> Result<Operation> {
+        self.metadata
+            .update(|metadata| {
+                let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
+                let detail = || {
+                    format!(
+                        "admin operation {id} not found in the cluster's history of recent \
+                    operations (such as slot migrations); check the id"
+                    )
+                };
+                let operation =
+                    found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
+                if operation.state != OperationState::Running
+                    || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
+                {
+                    let detail = "only a running slot migration can be cancelled";
+                    return Err(Error::not_applied(ErrorKind::Conflict, detail));
+                }
+                operation.state = OperationState::Failed;
+                "cancelled".clone_into(&mut operation.detail);
+                let cancelled = operation.clone();
+                metadata.slot_migration_paused = true;
+                Ok(MetadataChange::Write(cancelled))
+            })
+            .await
+    }
+
+    /// Marks operations that are no longer being executed as failed. Every node checks its own; the meta
+    /// leader also checks those of other nodes.
+    pub(crate) async fn fail_abandoned(
+        &self,
+        metadata: &ClusterMetadata,
+        is_meta_leader: bool,
+    ) -> Result<()> {
+        let is_silent =
+            |node| self.storage.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
+        let is_over = |operation: &&Operation| match operation.by {
+            Some(node) if node == self.storage.id => !operation.id.starts_with(&self.run_id),
+            node => is_meta_leader && node.is_some_and(is_silent),
+        };
+        let mut abandoned: Vec<String> =
+            metadata.running().filter(is_over).map(|known| known.id.clone()).collect();
+        if is_meta_leader {
+            abandoned.extend(self.not_refreshed(metadata));
+        }
+        if abandoned.is_empty() {
+            return Ok(());
+        }
+        self.metadata
+            .update(|metadata| Ok(MetadataChange::write_if(metadata.fail_abandoned(&abandoned), ())))
+            .await
+    }
+
+    /// Returns the running operations that this node has seen unrefreshed for [`OPERATION_ABANDONED`]. Uses
+    /// the local clock, because other nodes' wall clocks may be skewed.
+    fn not_refreshed(&self, metadata: &ClusterMetadata) -> Vec<String> {
+        let mut seen = self.seen.lock();
+        let mut now_running = BTreeMap::new();
+        for Operation { id, updated_ms, .. } in metadata.running() {
+            let known = seen.remove(id).filter(|(at, _)| at == updated_ms);
+            now_running.insert(id.clone(), known.unwrap_or((*updated_ms, Instant::now())));
+        }
+        *seen = now_running;
+        let old = seen.iter().filter(|(_, (_, since))| since.elapsed() > OPERATION_ABANDONED);
+        old.map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(crate) async fn finish(&self, operation: Operation, result: Result<()>) {
+        let (state, detail) = match &result {
+            Ok(()) => (OperationState::Done, "done".to_owned()),
+            Err(error) => (OperationState::Failed, error.detail.clone()),
+        };
+        tracing::info!(
+            operation = operation.kind,
+            group = operation.group,
+            node = operation.node,
+            reason = operation.reason,
+            detail,
+            "operation finished"
+        );
+        let finished = Operation { state, detail, error: result.err(), updated_ms: wall_ms(), ..operation };
+        if let Err(error) = self.record(finished).await {
+            tracing::warn!(%error, "failed to record the result of an operation");
+        }
+    }
+
+    /// Creates an operation run by this process. Its id is prefixed with the run id, because timestamps
+    /// cannot reliably show whether an operation predates a restart.
+    pub(crate) fn create(&self, kind: &str, group: Option<GroupId>, node: Option<NodeId>) -> Operation {
+        let operation = new_operation(self.storage.id, kind, group, node);
+        Operation { id: format!("{}{}", self.run_id, &operation.id[self.run_id.len()..]), ..operation }
+    }
+
+    /// Returns the recorded admin operations, newest first.
+    pub async fn list(&self) -> Result<Vec<Operation>> {
+        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+        Ok(metadata.operations)
+    }
+}

@@ -1,0 +1,219 @@
+//! Placement of the meta group's voters. Every node has a replica of the meta group, so only the voter role
+//! moves.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_base::NodeId;
+use quorate_node::limits::META_VOTERS_MAX;
+
+use super::{NodeTrust, PlacedNode, REJOINED};
+use crate::limits::META_VOTERS_TARGET;
+
+/// Minimum number of zones for spreading voters. With fewer, one always has at least half the votes.
+const ZONES_MIN: usize = 3;
+
+const TOO_FEW_VOTERS: &str = "too few voters are on nodes that are not lost or draining";
+
+/// The meta group, as its leader sees it.
+#[derive(Debug, Clone)]
+pub(crate) struct MetaGroup {
+    pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
+    pub(crate) replication_factor: usize,
+    pub(crate) leader: NodeId,
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// The learners that have nearly all of the log.
+    pub(crate) caught_up: BTreeSet<NodeId>,
+}
+
+/// A promotion to voter, or a demotion to learner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VoteChange {
+    Promote(NodeId),
+    Demote(NodeId),
+}
+
+impl MetaGroup {
+    pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
+        if let Some(&node) = self.voters.iter().find(|&&node| self.trust(node) == NodeTrust::Replaced) {
+            return Some((VoteChange::Demote(node), REJOINED));
+        }
+        let (lost, staying): (Vec<NodeId>, _) =
+            self.voters.iter().partition(|&&node| self.trust(node).is_lost());
+        if staying.len() < self.nodes.len().min(self.voters_target()) {
+            if let Some(node) = self.best_candidate(&staying) {
+                return Some((VoteChange::Promote(node), TOO_FEW_VOTERS));
+            }
+            // A lost voter only raises the quorum, unless it is one of the minimum number of voters.
+            if staying.len() < self.nodes.len().min(META_VOTERS_TARGET) {
+                return None;
+            }
+        }
+        if let Some(&node) = lost.first() {
+            return Some((VoteChange::Demote(node), "the node is lost or being drained"));
+        }
+        Some((self.spread(&staying)?, "one zone has half of the votes or more"))
+    }
+
+    /// Returns the promotions that give the group its missing voters, with their reasons.
+    pub(crate) fn promotions(mut self) -> impl Iterator<Item = (NodeId, &'static str)> {
+        std::iter::from_fn(move || match self.next_change()? {
+            (change @ VoteChange::Promote(node), TOO_FEW_VOTERS) => {
+                self.apply_vote_change(change);
+                Some((node, TOO_FEW_VOTERS))
+            }
+            _ => None,
+        })
+    }
+
+    /// The cluster needs its metadata, so this group must tolerate as many failures as the data groups.
+    fn voters_target(&self) -> usize {
+        self.replication_factor.clamp(META_VOTERS_TARGET, META_VOTERS_MAX)
+    }
+
+    fn trust(&self, node: NodeId) -> NodeTrust {
+        self.nodes.get(&node).map_or(NodeTrust::Lost, |node| node.trust)
+    }
+
+    fn is_stable(&self, node: NodeId) -> bool {
+        self.trust(node) == NodeTrust::Stable
+    }
+
+    fn zone(&self, node: NodeId) -> Option<&str> {
+        Some(&self.nodes.get(&node)?.zone)
+    }
+
+    fn voters_in_zone(&self, node: NodeId, voters: &[NodeId]) -> usize {
+        voters.iter().filter(|&&voter| self.zone(voter) == self.zone(node)).count()
+    }
+
+    /// Returns the learner to promote: preferably a stable one, in the zone with the fewest voters.
+    fn best_candidate(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let candidates = self.caught_up.iter().copied().filter(|&node| !self.trust(node).is_lost());
+        candidates.min_by_key(|&node| (Reverse(self.is_stable(node)), self.voters_in_zone(node, voters)))
+    }
+
+    fn survives_a_zone(&self, voters: &[NodeId]) -> bool {
+        voters.iter().all(|&node| 2 * self.voters_in_zone(node, voters) < voters.len())
+    }
+
+    /// If losing the zone with the most voters would lose the quorum, returns a voter change that reduces
+    /// that zone's share.
+    fn spread(&self, voters: &[NodeId]) -> Option<VoteChange> {
+        let stable = voters.iter().chain(&self.caught_up).filter(|&&node| self.is_stable(node));
+        let zones: BTreeSet<_> = stable.map(|&node| self.zone(node)).collect();
+        let are_stable = voters.iter().all(|&node| self.is_stable(node));
+        if zones.len() < ZONES_MIN || !are_stable || self.survives_a_zone(voters) {
+            return None;
+        }
+        let is_enough = |candidate: NodeId| {
+            voters.len() < META_VOTERS_MAX
+                && self.is_stable(candidate)
+                && self.survives_a_zone(&[voters, &[candidate]].concat())
+        };
+        let crowded =
+            *voters.iter().max_by_key(|&&node| (self.voters_in_zone(node, voters), node != self.leader))?;
+        let has_surplus = voters.len() > self.voters_target();
+        // The other zones may have too few nodes, and a swap that gains nothing would repeat forever.
+        let is_worth_a_swap = |candidate: NodeId| {
+            !has_surplus && self.voters_in_zone(candidate, voters) + 1 < self.voters_in_zone(crowded, voters)
+        };
+        let candidate = self.best_candidate(voters).filter(|&node| is_enough(node) || is_worth_a_swap(node));
+        candidate.map(VoteChange::Promote).or(has_surplus.then_some(VoteChange::Demote(crowded)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Returns a group whose nodes are in these zones. The first ones vote.
+    fn group(zones: &str, voters: u64) -> MetaGroup {
+        let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Stable };
+        let nodes: BTreeMap<_, _> = (1..).zip(zones.chars().map(node)).collect();
+        let (voters, caught_up) = nodes.keys().partition(|&&node| node <= voters);
+        MetaGroup { nodes, replication_factor: 3, leader: 1, voters, caught_up }
+    }
+
+    /// Makes all changes and returns the voters.
+    fn settle(mut group: MetaGroup) -> Vec<NodeId> {
+        for _ in 0..10 {
+            match group.next_change() {
+                Some((VoteChange::Promote(node), _)) => group.voters.extend(group.caught_up.take(&node)),
+                Some((VoteChange::Demote(node), _)) => group.caught_up.extend(group.voters.take(&node)),
+                None => return group.voters.into_iter().collect(),
+            }
+        }
+        panic!("the changes come to no end: {group:?}")
+    }
+
+    #[test]
+    fn voters_move_only_to_survive_a_zone_failure() {
+        assert_eq!(settle(group("aabc", 3)), [1, 3, 4]);
+        assert_eq!(settle(group("abcab", 4)), [1, 2, 3, 4, 5], "a fifth voter is added");
+        assert_eq!(settle(group("aabbc", 5)), [1, 2, 3, 4, 5]);
+        assert_eq!(settle(group("aaab", 3)), [1, 2, 3]);
+        assert_eq!(settle(group("aaaaa", 4)), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn lost_voter_is_replaced_but_suspect_voter_is_not() {
+        let mut meta = group("abcac", 3);
+        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Suspect;
+        assert_eq!(meta.next_change(), None);
+        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
+        assert_eq!(settle(meta), [1, 2, 5]);
+    }
+
+    #[test]
+    fn replaced_voter_is_demoted_before_its_successor_is_promoted() {
+        let mut meta = group("aaaa", 3);
+        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Replaced;
+        assert_eq!(meta.next_change(), Some((VoteChange::Demote(3), REJOINED)));
+        assert_eq!(settle(meta), [1, 2, 4]);
+    }
+
+    #[test]
+    fn voters_follow_the_replication_factor_within_the_limits() {
+        for (zones, replication_factor, voters) in [
+            ("aaaaa", 1, 3),
+            ("aaaaa", 4, 4),
+            ("aaaaa", 5, 5),
+            ("aaaa", 5, 4),
+            ("aaaaaaa", 7, META_VOTERS_MAX),
+        ] {
+            let meta = MetaGroup { replication_factor, ..group(zones, 3) };
+            assert_eq!(meta.clone().promotions().count(), voters - 3, "{zones} {replication_factor}");
+            assert_eq!(settle(meta).len(), voters, "{zones} {replication_factor}");
+        }
+    }
+
+    #[test]
+    fn spreading_over_zones_keeps_the_replication_factor() {
+        let settled = |zones| settle(MetaGroup { replication_factor: 5, ..group(zones, 5) });
+        assert_eq!(settled("aaabcb"), [1, 2, 4, 5, 6]);
+        assert_eq!(settled("aaabca"), [1, 2, 3, 4, 5], "no choice of five voters survives zone a");
+    }
+
+    #[test]
+    fn lost_voter_without_a_replacement_is_demoted_down_to_three_voters() {
+        for (zones, voters, expected) in [("aaaaa", 5, &[1, 2, 4, 5][..]), ("aaa", 3, &[1, 2, 3][..])] {
+            let mut meta = MetaGroup { replication_factor: 5, ..group(zones, voters) };
+            meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
+            assert_eq!(settle(meta), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn with_three_zones_a_majority_survives_each(zones in "[a-d]{3,8}", voters in 1..=5_u64) {
+            let meta = group(&zones, voters);
+            let voters = settle(meta.clone());
+            let survives = voters.iter().all(|&node| 2 * meta.voters_in_zone(node, &voters) < voters.len());
+            prop_assert!(voters.len() >= META_VOTERS_TARGET && voters.contains(&meta.leader));
+            prop_assert_eq!(survives, zones.chars().collect::<BTreeSet<_>>().len() >= ZONES_MIN);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_group::{FrequencyChunk, Group};
+use quorate_node::Node;
+use quorate_node::memory_shares::Shares;
+use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::routing::Requests;
+use quorate_node::storage::Storage;
+use tokio::time::timeout;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::limits::RECONCILE_INTERVAL;
+
+pub(crate) struct Quotas {
+    pub(crate) node: Node,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+}
+
+impl Quotas {
+    pub(crate) async fn enforce(self: Arc<Self>) {
+        let mut changed = self.metadata.subscribe();
+        let this = &*self;
+        for iteration in 0.. {
+            let metadata = self.metadata.get();
+            if let Some(metadata) = &metadata {
+                self.requests.rates.set(metadata.rates());
+                self.node.read_through().configure(metadata);
+            }
+            let others = self.requests.memory_max.lock().clone();
+            let memory_max =
+                others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
+            let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
+            let groups: Vec<_> = self.storage.data_groups().collect();
+            let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();
+            let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
+                // Under constant writes a group never finishes evicting, and must not block the others.
+                let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(quotas)).await;
+                this.report_reads(&group).await;
+            });
+            let enforcements: Vec<_> = enforcements.collect();
+            let round = async {
+                join_all(enforcements).await;
+                self.exchange_frequencies(&groups, iteration).await;
+                tokio::time::sleep(RECONCILE_INTERVAL).await;
+            };
+            tokio::select! {
+                () = round => {}
+                _ = changed.changed() => {}
+            }
+        }
+    }
+
+    /// Background task that frees the memory of invalidated keys.
+    pub(crate) async fn remove_invalidated(self: Arc<Self>) {
+        loop {
+            let groups: Vec<_> = self.storage.data_groups().collect();
+            join_all(groups.iter().map(|group| group.quotas().remove_invalidated())).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
+        }
+    }
+
+    /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
+    /// do not count as idle.
+    async fn report_reads(&self, group: &Arc<Group>) {
+        let report = group.quotas().evict_idle().await;
+        if report.is_empty() {
+            return;
+        }
+        let admin = self.admin.clone();
+        let group = group.clone();
+        // Spawned because a metadata change cancels the current round, which must not lose the report.
+        tokio::spawn(async move {
+            let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
+            let is_delivered = match group.status().leader() {
+                Some(leader) => admin.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
+                None => false,
+            };
+            if !is_delivered {
+                group.quotas().record_report_lost(&report);
+            }
+        });
+    }
+
+    /// Exchanges access frequencies with the leader of one group, so that a future leader knows which keys
+    /// are hot. Successive iterations cycle through the groups and through the chunks of each group's data.
+    async fn exchange_frequencies(&self, groups: &[Arc<Group>], iteration: usize) {
+        let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
+        let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
+        let (Some(chunk), Some(leader)) =
+            (group.quotas().frequency_chunk(iteration / followed.len()), group.status().leader())
+        else {
+            return;
+        };
+        let request = AdminRequest::Frequencies { group: group.id(), chunk };
+        // On failure, the chunk is sent again in a later iteration.
+        if let Ok(Some(merged)) =
+            self.admin.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
+        {
+            group.quotas().merge_frequencies(&merged);
+        }
+    }
+}

@@ -1,0 +1,751 @@
+//! The rebalancer: while this node leads the meta group, it adds groups and moves replicas, slots and
+//! leaders as planned by [`crate::placement`].
+//!
+//! Manual operations take priority: while one is running, replicas move only to repair a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use quorate_base::slot::SLOTS;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_node::errors::nothing_written;
+use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
+use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
+use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
+use quorate_node::storage::Storage;
+use quorate_state::map::SlotSpan;
+use quorate_util::clock::{boot_ms, wall_ms};
+use tokio::time::{Instant, sleep};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, GroupChange, leader_of};
+use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::load_stats::GroupLoads;
+use crate::membership::{Membership, is_transient, unknown_node};
+use crate::migration::Migration;
+use crate::operations::Operations;
+use crate::placement::manual_changes::undoes_slot_move;
+use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
+
+const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
+const MORE_NODES: &str = "the cluster has more nodes than replicas, so it gets one group for each node";
+const PAUSE_REMEDY: &str = "Pause rebalancing (`quorate rebalance pause`)";
+const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
+
+/// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle
+/// rebalancer costs almost nothing.
+struct Balanced {
+    since: Instant,
+    metadata: Arc<ClusterMetadata>,
+    nodes: BTreeMap<NodeId, PlacedNode>,
+}
+
+impl Balanced {
+    /// Returns `Some` if every group has a leader and nothing needs to move.
+    fn of(metadata: &Arc<ClusterMetadata>, placement: &Placement) -> Option<Self> {
+        let is_balanced = placement.groups.values().all(|group| !group.is_stuck)
+            && placement.replica_move().is_none()
+            && placement.leader_moves().is_empty();
+        is_balanced.then(|| Self {
+            since: Instant::now(),
+            metadata: metadata.clone(),
+            nodes: placement.nodes.clone(),
+        })
+    }
+
+    /// Returns whether nothing has changed locally and the next poll is not due yet. `nodes` assumes that
+    /// every node has free space. It therefore differs while a disk is full, so polling continues and that
+    /// node gets its share as soon as it has space.
+    fn is_current(&self, metadata: &ClusterMetadata, nodes: &BTreeMap<NodeId, PlacedNode>) -> bool {
+        self.since.elapsed() < REBALANCE_IDLE_INTERVAL && *self.metadata == *metadata && self.nodes == *nodes
+    }
+}
+
+/// Balances replicas, slots and leaders over the nodes.
+pub struct Rebalancer {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    membership: Arc<Membership>,
+    migration: Arc<Migration>,
+    loads: Arc<GroupLoads>,
+    /// Since when each node has been up or down, while this node leads the meta group.
+    uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
+}
+
+impl Rebalancer {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+        membership: Arc<Membership>,
+        migration: Arc<Migration>,
+        loads: Arc<GroupLoads>,
+    ) -> Self {
+        Self { storage, metadata, admin, operations, membership, migration, loads, uptimes: Mutex::default() }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
+        loop {
+            sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
+            let is_meta_leader = self.storage.leads(META_GROUP);
+            let Some(metadata) = self.metadata.get().filter(|_| is_meta_leader) else {
+                self.uptimes.lock().clear();
+                continue;
+            };
+            self.update_uptimes(&metadata);
+            let nodes = self.placed_nodes(&metadata, |_| true);
+            if !metadata.rebalances
+                || balanced.as_ref().is_some_and(|balanced: &Balanced| balanced.is_current(&metadata, &nodes))
+            {
+                continue;
+            }
+            let placement = self.placement(&metadata).await;
+            balanced = Balanced::of(&metadata, &placement);
+            pause = self.rebalance_once(&metadata, placement).await.unwrap_or_else(|error| {
+                tracing::info!(%error, "rebalancing failed; pausing before the next attempt");
+                REBALANCE_PAUSE
+            });
+        }
+    }
+
+    fn update_uptimes(&self, metadata: &ClusterMetadata) {
+        let (mut uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        uptimes.retain(|node, _| metadata.nodes.contains_key(node));
+        for &node in metadata.nodes.keys() {
+            let is_up = self.storage.is_alive(node);
+            uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).record(is_up, now_ms);
+        }
+    }
+
+    /// Removes a replaced node, or else adds groups, or else moves one replica, or else slots, or else some
+    /// leaders. Returns the delay before the next round.
+    async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
+        if abandoned_group(metadata, &placement).is_some() {
+            return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
+        }
+        if let Some(node) = self.removable_node(metadata, &placement) {
+            tracing::info!(node, "removing a node that has joined again under a new id");
+            return self.membership.remove_node(node).await.map(|_| REBALANCE_INTERVAL);
+        }
+        // New groups go directly to the empty nodes, which copies less than moving the existing replicas first.
+        if may_add_groups(metadata, wall_ms())
+            && let Some(total) = self.grown_groups(metadata, &placement)
+        {
+            tracing::info!(total, reason = MORE_NODES, "add-groups");
+            return self.migration.grow_to(total, MORE_NODES.to_owned()).await.map(|_| REBALANCE_INTERVAL);
+        }
+        if let Some(next) = next_replica(metadata, &mut placement, wall_ms()) {
+            let has_moved = self.move_replica(next, &placement).await;
+            return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
+        }
+        if metadata.running().next().is_none()
+            && !metadata.slot_migration_paused
+            && !slot_moves(metadata).is_empty()
+        {
+            return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
+        }
+        if let Err(error) = self.move_leaders(placement.leader_moves()).await {
+            tracing::info!(%error, "leadership transfer failed");
+            return Ok(LEADERS_PAUSE);
+        }
+        Ok(REBALANCE_INTERVAL)
+    }
+
+    /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has its
+    /// data directory back. The node stays until the groups have all their replicas again, because operators wait
+    /// for its removal before they replace the next volume.
+    fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
+        if metadata.running().next().is_some() {
+            return None;
+        }
+        let replicas =
+            placement.replication_factor.min(metadata.nodes.len().saturating_sub(metadata.drained.len()));
+        metadata.replaced.iter().copied().find(|node| {
+            let is_repaired = |group: &PlacedGroup| {
+                !group.is_stuck && !group.voters.contains(node) && group.voters.len() >= replicas
+            };
+            !self.storage.is_alive(*node) && placement.groups.values().all(is_repaired)
+        })
+    }
+
+    async fn spread_slots(&self) -> Result<Operation> {
+        tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
+        let reason = Some(UNEVEN_SLOTS.to_owned());
+        let operation = Operation { reason, ..self.operations.create("move-slots", None, None) };
+        let target = |metadata: &ClusterMetadata| metadata.rebalancing_target();
+        self.migration.start_migration(operation, target).await
+    }
+
+    /// Returns the number of groups to which the cluster should grow. Waits until all nodes that are up have
+    /// settled, so that nodes which join together cause one migration.
+    fn grown_groups(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<usize> {
+        if !metadata.adds_groups || !self.settling(metadata).is_empty() {
+            return None;
+        }
+        let (now_ms, replace_after_ms) = (boot_ms(), self.storage.config.replace_after);
+        let has_new_node = self.uptimes.lock().values().any(|uptime| uptime.is_new(now_ms, replace_after_ms));
+        placement.grown_groups(has_new_node)
+    }
+
+    /// Returns the addition of groups, if it is planned or running.
+    fn growth_view(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<MoveView> {
+        let is_running = metadata.running().any(|operation| operation.reason.as_deref() == Some(MORE_NODES));
+        let group = if is_running {
+            *metadata.groups.keys().next_back()?
+        } else {
+            self.grown_groups(metadata, placement)?;
+            metadata.next_group_id()
+        };
+        Some(MoveView { kind: "add-groups".to_owned(), group, node: None, reason: MORE_NODES.to_owned() })
+    }
+
+    async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let Some(group) = abandoned_group(metadata, placement) else {
+                    return Ok(MetadataChange::Keep(()));
+                };
+                tracing::info!(group, "removing a new group that lost its quorum before it received slots");
+                metadata.forget_group(group);
+                Ok(MetadataChange::Write(()))
+            })
+            .await
+    }
+
+    async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
+        let (mut with_free_space, led) =
+            join(self.admin.nodes_with_free_space(), self.admin.query_led_groups(metadata.nodes.keys()))
+                .await;
+        if !self.storage.is_draining() && self.storage.disk.state().full.is_none() {
+            with_free_space.insert(self.storage.id);
+        }
+        let groups = metadata.groups.iter().map(|(&id, named)| {
+            let (leader, reported) =
+                leader_of(id, &led).filter(|(_, reported)| !reported.lacks_quorum).unzip();
+            // Prefer the leader's report: the metadata also lists learners and may be stale.
+            let voters = reported
+                .map(|reported| &reported.voters)
+                .filter(|voters| !voters.is_empty())
+                .unwrap_or(named);
+            let load = self.loads.learn(id, reported);
+            (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
+        });
+        let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
+        Placement {
+            replication_factor: metadata.replication_factor,
+            nodes,
+            groups: groups.collect(),
+            sentinel_master: metadata.sentinel_master,
+        }
+    }
+
+    pub(crate) fn placed_nodes(
+        &self,
+        metadata: &ClusterMetadata,
+        has_free_space: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<NodeId, PlacedNode> {
+        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        // A leader with impaired links steps down, so moving a leadership to its node would make it flap.
+        let connectivity = self.storage.transport.connectivity();
+        let is_impaired = |node: NodeId| {
+            let mut groups = metadata.groups.values().filter(|voters| voters.contains(&node));
+            groups.any(|voters| connectivity.is_impaired(node, voters))
+        };
+        let trust = |node: NodeId| match uptimes.get(&node) {
+            // Either its failure has not been detected yet, or it has its data directory back.
+            _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
+            _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
+            _ if metadata.drained.contains(&node) => NodeTrust::Lost,
+            Some(uptime) if uptime.is_lost(now_ms, self.storage.config.replace_after) => NodeTrust::Lost,
+            _ if is_impaired(node) => NodeTrust::Suspect,
+            Some(uptime)
+                if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
+            {
+                NodeTrust::Stable
+            }
+            _ => NodeTrust::Suspect,
+        };
+        let nodes = metadata.nodes.iter();
+        nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) })).collect()
+    }
+
+    /// Starts a replica move and waits briefly. Returns whether it has finished; otherwise it continues in
+    /// the background.
+    async fn move_replica(&self, next: Move, placement: &Placement) -> bool {
+        let Move { kind, group, node, reason } = next;
+        let is_added = kind == MoveKind::AddReplica;
+        let change = if is_added { GroupChange::AddVoter(node) } else { GroupChange::RemoveVoter(node) };
+        let started = async {
+            // The placement may come from a deposed leader. Recheck the voters, so that a move is not applied
+            // twice to different replicas.
+            let voters = self.admin.view_from_leader(group).await?.summary.voters;
+            if !placement.groups[&group].voters.iter().eq(&voters) {
+                return Ok(None);
+            }
+            tracing::info!(group, node, reason, "{}", kind.name());
+            self.membership.change_group_for(group, change, Some(reason.clone())).await.map(Some)
+        };
+        match started.await {
+            Ok(Some(started)) => {
+                let known = self.operations.wait(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
+                return known.is_ok_and(|known| known.state == OperationState::Done);
+            }
+            Ok(None) => {}
+            // The group is in the middle of an election or a membership change.
+            Err(error) if is_transient(&error) => {}
+            Err(error) => {
+                let refused = self.operations.create(change.name(), Some(group), Some(node));
+                self.operations.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
+            }
+        }
+        false
+    }
+
+    async fn move_leaders(&self, moves: Vec<Move>) -> Result<()> {
+        let Some(first) = moves.first() else { return Ok(()) };
+        let reason = format!(
+            "{}; groups: {:?}",
+            first.reason,
+            moves.iter().map(|next| next.group).collect::<Vec<_>>()
+        );
+        let moved = join_all(moves.iter().map(|next| self.move_leader(next))).await;
+        if moved.contains(&Ok(true)) {
+            let mut operation = self.operations.create("spread-leaders", None, None);
+            operation.reason = Some(reason);
+            self.operations.finish(operation, Ok(())).await;
+        }
+        moved.into_iter().find_map(Result::err).map_or(Ok(()), Err)
+    }
+
+    /// Transfers leadership if the transferee has nearly caught up, since a lagging one would stall the
+    /// group. Returns whether it did.
+    async fn move_leader(&self, next: &Move) -> Result<bool> {
+        let (group, to) = (next.group, next.node);
+        let view = self.admin.view_from_leader(group).await?;
+        let is_close = view
+            .replicas
+            .iter()
+            .any(|replica| replica.node == to && replica.healthy && replica.lag <= CAUGHT_UP_LAG);
+        if is_close {
+            tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
+            let request = AdminRequest::Transfer {
+                group,
+                to,
+                timeout_ms: LEADERSHIP_TRANSFER_TIMEOUT.as_millis() as u64,
+            };
+            self.admin.query_leader::<()>(group, &request).await?;
+        }
+        Ok(is_close)
+    }
+
+    pub(crate) async fn rebalance_view(&self, replication_factor: Option<usize>) -> Result<RebalanceView> {
+        let (mut metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+        if let Some(factor) = replication_factor {
+            set_replication_factor(&mut metadata, factor)?;
+        }
+        // A node that settles during the query must not be missing from both the plan and this list.
+        let settling = self.settling(&metadata);
+        let placement = self.placement(&metadata).await;
+        let growth = self.growth_view(&metadata, &placement);
+        let leaderless =
+            placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
+        let promotions = self.meta_group(&placement)?.promotions().map(|(node, reason)| Move {
+            kind: MoveKind::AddReplica,
+            group: META_GROUP,
+            node,
+            reason: reason.to_owned(),
+        });
+        let views = promotions.chain(placement.plan()).map(|next| MoveView {
+            kind: next.kind.name().to_owned(),
+            group: next.group,
+            node: Some(next.node),
+            reason: next.reason,
+        });
+        let next = growth.into_iter().chain(views).chain(slot_moves(&metadata)).collect();
+        Ok(RebalanceView {
+            paused: !metadata.rebalances,
+            replication_factor: metadata.replication_factor,
+            next,
+            settling,
+            leaderless,
+        })
+    }
+
+    /// Returns the nodes that came up too recently to receive replicas.
+    fn settling(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
+        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let is_new = |node: &NodeId| {
+            uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
+        };
+        metadata.nodes.keys().copied().filter(is_new).collect()
+    }
+
+    /// Checks a membership change that an operator requests.
+    ///
+    /// # Errors
+    /// Fails with a conflict if rebalancing is on and would undo the change.
+    pub async fn check_group_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let (node, is_added) = match change {
+            GroupChange::AddVoter(node) => (node, true),
+            GroupChange::RemoveVoter(node) => (node, false),
+            GroupChange::AddLearner(_) | GroupChange::RemoveLearner(_) => return Ok(()),
+        };
+        let metadata = self.metadata.read_for_update().await?;
+        // The change itself reports an unknown node or group.
+        if !metadata.rebalances || !metadata.nodes.contains_key(&node) {
+            return Ok(());
+        }
+        let request = AdminRequest::Undoes { group, node, is_added };
+        let reason: Option<String> =
+            self.admin.query_leader(META_GROUP, &request).await.map_err(nothing_written)?;
+        let Some(reason) = reason else { return Ok(()) };
+        let remedies = match (group, is_added) {
+            (META_GROUP, false) => format!("Drain the node (`quorate node drain {node}`)"),
+            (META_GROUP, true) => PAUSE_REMEDY.to_owned(),
+            _ => format!(
+                "{PAUSE_REMEDY}, change the replication factor of {} (`quorate rebalance --replication-factor N`), \
+                 or drain the node that should lose its replicas (`quorate node drain ID`)",
+                metadata.replication_factor
+            ),
+        };
+        let change = format!("{} of node {node} in group {group}", change.name());
+        Err(would_be_undone(&change, &reason, &remedies))
+    }
+
+    /// Checks a slot migration that an operator requests.
+    ///
+    /// # Errors
+    /// Fails with a conflict if rebalancing is on and would move some of the slots again.
+    pub async fn check_slot_move(&self, (first, last): SlotSpan, to: GroupId) -> Result<()> {
+        let metadata = self.metadata.read_for_update().await?;
+        // The migration itself reports an unknown group or an invalid range.
+        if !metadata.rebalances || !metadata.groups.contains_key(&to) || first > last || last >= SLOTS {
+            return Ok(());
+        }
+        let Some(reason) = undoes_slot_move(&metadata, &(first..=last).collect(), to) else { return Ok(()) };
+        let change = format!("the move of slots {first}-{last}");
+        Err(would_be_undone(&change, &reason, &format!("{PAUSE_REMEDY}, or move fewer slots")))
+    }
+
+    /// Returns why the addition or removal of a voter would be undone. Runs on the meta group's leader, which
+    /// knows the nodes' uptimes.
+    pub(crate) async fn undoes(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        is_added: bool,
+    ) -> Result<Option<String>> {
+        let metadata = self.metadata.read_for_update().await?;
+        let mut placement = self.placement(&metadata).await;
+        // A node that has just come up only delays the plan by seconds, so predict as if it had settled.
+        let settling = self.settling(&metadata);
+        for (&id, placed) in &mut placement.nodes {
+            let will_settle =
+                settling.contains(&id) && self.storage.is_alive(id) && metadata.may_join_groups(id);
+            if will_settle && placed.trust == NodeTrust::Suspect {
+                placed.trust = NodeTrust::Stable;
+            }
+        }
+        if group != META_GROUP {
+            return Ok(placement.undoes(group, node, is_added));
+        }
+        Ok(self.meta_group(&placement)?.undoes(node, is_added))
+    }
+
+    /// Returns the meta group as it will be once the learners that are up have caught up.
+    fn meta_group(&self, placement: &Placement) -> Result<MetaGroup> {
+        let summary = self.storage.replica(META_GROUP)?.status().summary();
+        Ok(MetaGroup {
+            nodes: placement.nodes.clone(),
+            replication_factor: placement.replication_factor,
+            leader: self.storage.id,
+            voters: summary.voters.into_iter().collect(),
+            caught_up: summary.learners.into_iter().filter(|&id| self.storage.is_alive(id)).collect(),
+        })
+    }
+
+    /// Marks a node as drained, or clears the mark.
+    pub async fn drain_node(&self, node: NodeId, drained: bool) -> Result<()> {
+        self.metadata.update(|metadata| {
+            if !metadata.nodes.contains_key(&node) {
+                return Err(unknown_node(node));
+            }
+            if drained && !metadata.rebalances {
+                let detail = "rebalancing is paused; run `quorate rebalance resume` first";
+                return Err(Error::not_applied(ErrorKind::Conflict, detail));
+            }
+            let left = metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
+            let needed = metadata.replication_factor.min(metadata.nodes.len());
+            if drained && !metadata.drained.contains(&node) && left < needed {
+                let detail = format!(
+                    "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
+                     another node first, lower the replication factor, or take this one out of the cluster with `quorate node remove`"
+                );
+                return Err(Error::not_applied(ErrorKind::Conflict, detail));
+            }
+            // Otherwise a drain for maintenance would remove the node as soon as it stops.
+            let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
+            let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
+            Ok(MetadataChange::write_if(is_new || is_back, ()))
+        })
+        .await
+    }
+
+    /// Changes the given settings atomically, and returns all of them. The groups reach a new replication
+    /// factor in the background, while rebalancing is on.
+    ///
+    /// # Errors
+    /// Fails if the replication factor is 0 or exceeds the number of nodes that can host replicas.
+    pub async fn configure(&self, settings: RebalanceSettings) -> Result<RebalanceSettings> {
+        self.metadata
+            .update(|metadata| {
+                let before = metadata.clone();
+                if let Some(factor) = settings.replication_factor {
+                    set_replication_factor(metadata, factor)?;
+                }
+                if let Some(paused) = settings.paused {
+                    (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
+                }
+                let (paused, replication_factor) =
+                    (Some(!metadata.rebalances), Some(metadata.replication_factor));
+                Ok(MetadataChange::write_if(
+                    *metadata != before,
+                    RebalanceSettings { paused, replication_factor },
+                ))
+            })
+            .await
+    }
+
+    /// Returns whether automatic rebalancing is enabled, and the next planned moves. With a
+    /// `replication_factor`, returns the plan for that factor and changes nothing.
+    pub async fn status(&self, replication_factor: Option<usize>) -> Result<RebalanceView> {
+        let request = AdminRequest::Rebalance { replication_factor };
+        self.admin.query_leader(META_GROUP, &request).await.map_err(Error::without_outcome)
+    }
+}
+
+fn set_replication_factor(metadata: &mut ClusterMetadata, factor: usize) -> Result<()> {
+    let may_host = |node: &&NodeId| !metadata.drained.contains(node) && metadata.may_join_groups(**node);
+    let nodes = metadata.nodes.keys().filter(may_host).count();
+    let problem = match factor {
+        0 => "every group needs at least 1 replica; use 3 to survive the loss of a node".to_owned(),
+        _ if factor > nodes => format!(
+            "it exceeds the number of nodes that are not drained or leaving, which is {nodes}; add nodes first, \
+             or choose a lower factor"
+        ),
+        _ => {
+            metadata.replication_factor = factor;
+            return Ok(());
+        }
+    };
+    Err(Error::not_applied(
+        ErrorKind::InvalidValue,
+        format!("invalid replication factor {factor}: {problem}"),
+    ))
+}
+
+fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
+    let detail = format!("the rebalancer would undo {change}: {reason}. {remedies}");
+    Error::not_applied(ErrorKind::Conflict, detail)
+}
+
+/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`].
+fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
+    metadata.operations.iter().filter(move |operation| {
+        let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
+        operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
+    })
+}
+
+fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
+    metadata.running().next().is_none()
+        && !metadata.slot_migration_paused
+        && !recent_failures(metadata, now_ms).any(|failed| failed.kind == "add-groups")
+}
+
+/// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no slots
+/// and can never elect a leader, so the rebalancer removes it and adds another if the cluster needs one.
+fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<GroupId> {
+    if !metadata.adds_groups || metadata.running().next().is_some() {
+        return None;
+    }
+    placement.groups.iter().find_map(|(&id, group)| {
+        let is_abandoned = group.leader.is_none()
+            && group.voters.iter().any(|&node| placement.trust(node).is_lost())
+            && !metadata.groups_with_slots().contains(&id);
+        is_abandoned.then_some(id)
+    })
+}
+
+/// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
+fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
+    if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
+        return None;
+    }
+    // A move that met a change of leader can be repeated at once.
+    let failures =
+        recent_failures(metadata, now_ms).filter(|failed| !failed.error.as_ref().is_some_and(is_transient));
+    let mut stuck: BTreeSet<GroupId> = failures.filter_map(|failed| failed.group).collect();
+    let moves_slots = metadata.running().next().is_some();
+    if moves_slots {
+        // Groups without slots are being added or removed.
+        let table = metadata.table();
+        stuck.extend(metadata.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
+    }
+    placement.groups.iter_mut().for_each(|(id, group)| group.is_stuck |= stuck.contains(id));
+    if moves_slots { placement.repair() } else { placement.replica_move() }
+}
+
+/// Returns the groups that should receive slots, if the distribution is very uneven or is already being
+/// evened out.
+fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
+    let (table, groups) = (metadata.table(), metadata.groups_with_slots());
+    let has_started = metadata.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
+    if !has_started && !table.is_uneven(&groups) {
+        return Vec::new();
+    }
+    let why = if metadata.slot_migration_paused { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
+    let target = table.balanced_among(&groups);
+    let gets = |group| {
+        let count = target.slots_of(group).without(&table.slots_of(group)).len();
+        let reason = format!("{count} slots: {why}");
+        (count > 0).then(|| MoveView { kind: "move-slots".to_owned(), group, node: None, reason })
+    };
+    groups.into_iter().filter_map(gets).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_node::metadata::new_operation;
+    use quorate_node::metadata::testing::bootstrap;
+
+    /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the
+    /// state of node 1.
+    fn next_group(operations: &[Operation], first_node: NodeTrust) -> Option<GroupId> {
+        let metadata =
+            ClusterMetadata { operations: operations.to_vec(), ..bootstrap(3, 3).initial_metadata() };
+        let node = |id| PlacedNode {
+            zone: String::new(),
+            trust: if id == 1 { first_node } else { NodeTrust::Stable },
+        };
+        let group =
+            |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
+        let mut placement = Placement {
+            replication_factor: 3,
+            nodes: (1..=4).map(|id| (id, node(id))).collect(),
+            groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+            sentinel_master: None,
+        };
+        next_replica(&metadata, &mut placement, 100_000).map(|next| next.group)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn balanced_state_expires_on_any_change_or_timeout() {
+        let metadata = Arc::new(bootstrap(3, 3).initial_metadata());
+        let node = PlacedNode { zone: String::new(), trust: NodeTrust::Stable };
+        let group =
+            |leader| PlacedGroup { voters: [1, 2, 3].into(), leader: Some(leader), ..PlacedGroup::default() };
+        let placement = |groups: [PlacedGroup; 3]| Placement {
+            replication_factor: 3,
+            nodes: (1..=3).map(|id| (id, node.clone())).collect(),
+            groups: (1..).zip(groups).collect(),
+            sentinel_master: None,
+        };
+        let leaderless = PlacedGroup { leader: None, is_stuck: true, ..group(3) };
+        assert!(Balanced::of(&metadata, &placement([group(1), group(2), leaderless])).is_none());
+        assert!(Balanced::of(&metadata, &placement([1, 1, 1].map(group))).is_none());
+
+        let even = placement([1, 2, 3].map(group));
+        let balanced = Balanced::of(&metadata, &even).unwrap();
+        assert!(balanced.is_current(&metadata, &even.nodes));
+        assert!(!balanced.is_current(
+            &ClusterMetadata { drained: [3].into(), ..ClusterMetadata::clone(&metadata) },
+            &even.nodes
+        ));
+        let mut nodes = even.nodes.clone();
+        nodes.insert(2, PlacedNode { trust: NodeTrust::Suspect, ..node.clone() });
+        assert!(!balanced.is_current(&metadata, &nodes));
+        tokio::time::advance(REBALANCE_IDLE_INTERVAL).await;
+        assert!(!balanced.is_current(&metadata, &even.nodes));
+    }
+
+    #[test]
+    fn only_a_membership_change_blocks_a_repair() {
+        assert_eq!(next_group(&[], NodeTrust::Stable), Some(1));
+        for long in SLOT_MIGRATION_KINDS {
+            let running = [new_operation(1, long, None, None)];
+            assert_eq!(next_group(&running, NodeTrust::Stable), None, "{long}");
+            assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");
+        }
+        assert_eq!(next_group(&[new_operation(1, "add-voter", Some(2), Some(4))], NodeTrust::Lost), None);
+    }
+
+    #[test]
+    fn groups_are_not_added_during_an_operation_or_after_a_failure_or_cancellation() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
+        assert!(may_add_groups(&metadata, 100_000));
+        let growth =
+            Operation { reason: Some(MORE_NODES.to_owned()), ..new_operation(1, "add-groups", None, None) };
+        metadata.record(growth.clone());
+        assert!(!may_add_groups(&metadata, 100_000));
+        metadata.record(Operation { state: OperationState::Failed, updated_ms: 99_000, ..growth });
+        assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
+        metadata.slot_migration_paused = true;
+        assert!(!may_add_groups(&metadata, 200_000));
+    }
+
+    #[test]
+    fn only_a_new_group_whose_node_is_lost_is_abandoned() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
+        let new = metadata.add_group(3);
+        let abandoned = |trust: NodeTrust| {
+            // Neither group has a leader, but group 1 owns slots.
+            let group =
+                |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
+            let placement = Placement {
+                replication_factor: 3,
+                nodes: (1..=3).map(|id| (id, PlacedNode { zone: String::new(), trust })).collect(),
+                groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+                sentinel_master: None,
+            };
+            abandoned_group(&metadata, &placement)
+        };
+        assert_eq!([NodeTrust::Suspect, NodeTrust::Lost].map(abandoned), [None, new]);
+    }
+
+    #[test]
+    fn failed_move_delays_only_its_own_group() {
+        let failed = |updated_ms| Operation {
+            state: OperationState::Failed,
+            reason: Some(String::new()),
+            updated_ms,
+            ..new_operation(1, "add-voter", Some(1), Some(4))
+        };
+        assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
+        assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
+    }
+
+    #[test]
+    fn move_that_met_a_change_of_leader_is_repeated_at_once() {
+        let failed = |kind| Operation {
+            state: OperationState::Failed,
+            reason: Some(String::new()),
+            error: Some(Error::not_applied(kind, "failed")),
+            updated_ms: 99_000,
+            ..new_operation(1, "add-voter", Some(1), Some(4))
+        };
+        assert_eq!(next_group(&[failed(ErrorKind::NoLeader)], NodeTrust::Lost), Some(1));
+        assert_eq!(next_group(&[failed(ErrorKind::Timeout)], NodeTrust::Lost), Some(2));
+    }
+}

@@ -1,0 +1,209 @@
+//! The reconciliation loop, which drives the actual cluster state towards the cluster metadata.
+//!
+//! Every step is idempotent. A step that fails is retried in the next round.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_base::NodeId;
+use quorate_common::error::Result;
+use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_group::{Batch, Group};
+use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
+use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::metadata::{ClusterMetadata, META_GROUP};
+use quorate_node::storage::Storage;
+use quorate_state::command::{AssignSlots, Command, SetTtlPolicies};
+use quorate_state::map::SlotSet;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::admin::AdminClient;
+use crate::limits::RECONCILE_INTERVAL;
+use crate::membership::Membership;
+use crate::membership::address_discovery::AddressDiscovery;
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::replica_gc::ReplicaGc;
+use crate::migration::Migration;
+use crate::operations::Operations;
+use crate::placement::{MetaGroup, NodeTrust, VoteChange};
+use crate::rebalance::Rebalancer;
+use crate::recovery::forced_start::finish_forced_recovery;
+
+pub(crate) struct Reconciler {
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) addresses: Arc<AddressDiscovery>,
+    pub(crate) replica_gc: Arc<ReplicaGc>,
+    pub(crate) migration: Arc<Migration>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
+    /// A signal that starts the next round of reconciliation early.
+    pub(crate) reconcile_soon: Arc<Notify>,
+}
+
+impl Reconciler {
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut changed = self.metadata.subscribe();
+        loop {
+            self.reconcile_once().await;
+            tokio::select! {
+                _ = changed.changed() => {}
+                () = self.reconcile_soon.notified() => {}
+                () = self.storage.repaired.notified() => {}
+                () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn reconcile_once(&self) {
+        self.replica_gc.clear_after_power_loss().await;
+        let metadata = self.metadata.get();
+        if let Some(metadata) = &metadata {
+            self.addresses.learn_addresses(metadata);
+            self.addresses.forget_removed(metadata);
+            self.migration.initialize_new_groups(metadata).await;
+            // After quorum loss, forced recovery assigns the slots instead.
+            if !metadata.has_lost_quorum && self.storage.cluster_id().as_ref() == Some(&metadata.cluster_id) {
+                self.assign_slots(metadata).await;
+                self.migration.correct_table(metadata).await;
+                self.membership.correct_replicas(metadata).await;
+            }
+            self.replica_gc.retire_removed(metadata).await;
+            self.set_ttl_policies(metadata).await;
+        }
+        if self.storage.cluster_id().is_some() {
+            self.addresses.publish_own_address(metadata.as_deref()).await;
+        }
+        let meta = self.storage.replicas.get(META_GROUP).filter(|meta| meta.leads());
+        if let Some(metadata) = &metadata
+            && let Err(error) = self.operations.fail_abandoned(metadata, meta.is_some()).await
+        {
+            tracing::debug!(%error, "failed to mark abandoned operations; will retry");
+        }
+        if let Some(meta) = meta
+            && let Err(error) = self.lead_cluster(&meta).await
+        {
+            tracing::debug!(%error, "reconciliation failed; will retry");
+        }
+        self.replica_gc.retire_leftovers().await;
+    }
+
+    /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
+    /// ownership, and the slot table follows.
+    async fn assign_slots(&self, metadata: &ClusterMetadata) {
+        let outdated = |group: &Arc<Group>| group.leads() && group.map().read().owned().0 == 0;
+        let groups = self.storage.data_groups().filter(outdated);
+        join_all(groups.map(async |group| {
+            let ranges = metadata.slots.iter().filter(|range| range.group == group.id());
+            let slots: SlotSet = ranges.flat_map(|range| range.first..=range.last).collect();
+            let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
+            // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
+            let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
+            tracing::debug!(group = group.id(), ?assigned, "slots assigned");
+        }))
+        .await;
+    }
+
+    /// Replicates the namespaces' TTL policies to each group that this node leads.
+    async fn set_ttl_policies(&self, metadata: &ClusterMetadata) {
+        let policies = metadata.ttl_policies();
+        let outdated =
+            |group: &Arc<Group>| group.leads() && *group.map().read().keyspace().ttl_policies() != policies;
+        let groups = self.storage.data_groups().filter(outdated);
+        join_all(groups.map(async |group| {
+            let set = Command::SetTtlPolicies(SetTtlPolicies { policies: policies.clone() });
+            let written = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
+            tracing::debug!(group = group.id(), ?written, "TTL policies set");
+        }))
+        .await;
+    }
+
+    /// The meta leader's duties: writing the initial metadata, completing forced recovery and updating the
+    /// meta group's membership.
+    async fn lead_cluster(&self, meta: &Arc<Group>) -> Result<()> {
+        let Some(metadata) = self.metadata.get() else { return self.bootstrap.write_first_metadata().await };
+        finish_forced_recovery(&self.storage, &self.metadata, &metadata).await?;
+        self.reconcile_meta_membership(meta, &metadata).await;
+        Ok(())
+    }
+
+    /// Updates the membership of the meta group, which has a replica on every node. New nodes join as
+    /// learners, and [`MetaGroup`] chooses the voters.
+    async fn reconcile_meta_membership(&self, meta: &Arc<Group>, metadata: &ClusterMetadata) {
+        // Excludes concurrent membership changes, such as an admin operation on group 0.
+        let Some(_changing) = self.membership.try_lock(META_GROUP) else { return };
+        let summary = meta.status().summary();
+        let voters: BTreeSet<NodeId> = summary.voters.into_iter().collect();
+        let learners: BTreeSet<NodeId> = summary.learners.into_iter().collect();
+        let known = |node: &NodeId| voters.contains(node) || learners.contains(node);
+        if let Some(&gone) = voters.iter().chain(&learners).find(|node| metadata.removed.contains(node)) {
+            return self.remove_from_meta_group(meta, gone, voters.contains(&gone)).await;
+        }
+        let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
+        if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
+            let added = timeout(ADMIN_RPC_TIMEOUT, meta.members().add_learner(node)).await;
+            tracing::info!(node, ?added, "node added to the meta group");
+            // After a failure, wait for the next round instead of retrying immediately.
+            if matches!(added, Ok(Ok(()))) {
+                self.reconcile_soon.notify_one();
+            }
+            return;
+        }
+        let close = |node: &NodeId| meta.status().lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
+        let caught_up = learners.into_iter().filter(close).collect();
+        let nodes = self.rebalancer.placed_nodes(metadata, |_| true);
+        self.change_meta_voters(
+            meta,
+            metadata,
+            MetaGroup {
+                nodes,
+                replication_factor: metadata.replication_factor,
+                leader: self.storage.id,
+                voters,
+                caught_up,
+            },
+        )
+        .await;
+    }
+
+    /// Makes the next change to the meta group's voters. While rebalancing is paused, only missing voters are
+    /// added.
+    async fn change_meta_voters(&self, meta: &Group, metadata: &ClusterMetadata, mut placed: MetaGroup) {
+        if !metadata.rebalances {
+            placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Suspect);
+        }
+        let Some((change, reason)) = placed.next_change() else { return };
+        let changed = match change {
+            VoteChange::Promote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().promote(node)).await,
+            VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().demote(node)).await,
+        };
+        tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
+        // Replacing a voter takes two changes, and the group tolerates no failure between them.
+        if matches!(changed, Ok(Ok(()))) {
+            self.reconcile_soon.notify_one();
+        }
+    }
+
+    /// Removes a node that left the cluster from the meta group and notifies it.
+    async fn remove_from_meta_group(&self, meta: &Arc<Group>, gone: NodeId, votes: bool) {
+        if gone == self.storage.id {
+            // This node is the one being removed: transfer leadership so the next leader does it.
+            meta.members()
+                .transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.admin.nodes_with_free_space().await)
+                .await;
+            return;
+        }
+        let removed = if votes {
+            timeout(ADMIN_RPC_TIMEOUT, meta.members().remove_voter(gone)).await
+        } else {
+            timeout(ADMIN_RPC_TIMEOUT, meta.members().remove_learner(gone)).await
+        };
+        tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
+        self.admin.notify_removed(gone, META_GROUP).await;
+    }
+}

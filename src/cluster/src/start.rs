@@ -1,0 +1,233 @@
+//! Node startup: opens the stores, builds the components and spawns the background tasks.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::BoxFuture;
+use quorate_base::blocking;
+use quorate_common::api_types::NodeSpec;
+use quorate_common::client_memory::ClientMemory;
+use quorate_common::config::Config;
+use quorate_common::task_supervision::count_panics;
+use quorate_group::{GroupDeps, SnapshotThrottle, settings, watch_leader_progress};
+use quorate_net::limits::peer_heartbeat_interval;
+use quorate_net::tls::Security;
+use quorate_net::transport::{Net, Transport, TransportConfig};
+use quorate_node::Node;
+use quorate_node::limits::log_memory_max;
+use quorate_node::meta_group::tokens::authenticator;
+use quorate_node::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
+use quorate_node::watch::keyspace_events::publish_keyspace_events;
+use quorate_snapshots::SnapshotStore;
+use quorate_util::clock::boot_ns;
+use quorate_util::random;
+use quorate_wal::{SharedLog, WalOptions};
+use raft_store::SnapshotPreloads;
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::cluster_node::ClusterNode;
+use crate::control_plane::ControlPlane;
+use crate::limits::client_memory_default;
+use crate::membership::own_address::announced;
+use crate::peer_server::PeerHandler;
+use crate::recovery::lost_wal::open_log;
+use crate::shutdown::leave_groups;
+use crate::start_progress::{StartPhase, StartProgress};
+
+/// The resources that a node needs to start, besides its configuration.
+pub(crate) struct Opened {
+    pub(crate) identity: IdentityFile,
+    pub(crate) transport: Transport,
+    pub(crate) security: Security,
+    pub(crate) log: SharedLog,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) loads: SnapshotPreloads,
+    pub(crate) disk: DiskMonitor,
+    pub(crate) client_memory: Arc<ClientMemory>,
+}
+
+impl ClusterNode {
+    pub(crate) async fn start_reporting(
+        config: Config,
+        http: SocketAddr,
+        security: Security,
+        client_memory: Arc<ClientMemory>,
+        progress: Arc<StartProgress>,
+    ) -> anyhow::Result<Self> {
+        count_panics();
+        let identity = IdentityFile::open(&config.data_dir, config.id)?;
+        let in_cluster = identity.identity.cluster.is_some();
+        let net = security.peers().map_or(Net::Tcp, Net::Tls);
+        let (node, listen, heartbeat_interval) =
+            (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
+        let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
+            .await
+            .with_context(|| format!("listening for peers on {listen}"))?;
+        let (log, snapshots, loads) = open_stores(&config, in_cluster, progress.clone()).await?;
+        let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
+        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
+        Self::start_with(config, http, opened, &progress).await
+    }
+
+    /// Starts a node whose stores and network are open.
+    pub(crate) async fn start_with(
+        config: Config,
+        http: SocketAddr,
+        opened: Opened,
+        progress: &StartProgress,
+    ) -> anyhow::Result<Self> {
+        let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
+        client_memory.set_limit(match config.client_memory_max {
+            0 => client_memory_default(config.memory_max, config.value_max),
+            configured => configured,
+        });
+        let raft = settings(config.heartbeat, config.election_min, config.election_max);
+        let deps = GroupDeps {
+            node: config.id,
+            transport: transport.clone(),
+            log,
+            snapshots,
+            loads: Arc::new(loads),
+            install_permit: Arc::new(Semaphore::new(1)),
+            raft: Arc::new(raft.validate().context("Raft settings")?),
+            snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
+            appends: Arc::default(),
+            group_commit: Arc::default(),
+            key_events: Arc::default(),
+            key_stats: Arc::default(),
+            changes: Arc::default(),
+            manual_repairs: Arc::new(identity.identity.repairs.clone()),
+        };
+        let me = NodeSpec {
+            id: config.id,
+            http: announced(&config, config.advertise_http.as_deref(), http),
+            peer: announced(&config, config.advertise_peer.as_deref(), transport.local_addr()),
+            zone: config.zone.clone(),
+            resp: config.resp.map(|bound| announced(&config, config.advertise_resp.as_deref(), bound)),
+            resp_cluster: config
+                .resp_cluster
+                .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
+        };
+        let authenticator = authenticator(&config)?;
+        let stored_identity = identity.identity.clone();
+        let storage = Storage::new(Arc::new(config), deps, identity, disk);
+        let control = ControlPlane::new(Node::new(storage, security, authenticator, client_memory), me);
+        let status = control.status.clone();
+        control.node.register_metrics(move || status.metrics());
+        control.bootstrap.clone().recover(stored_identity, progress).await?;
+        transport.start_liveness().await.context("starting the liveness thread")?;
+        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&control))));
+        control.run();
+        Ok(Self { control })
+    }
+}
+
+impl ControlPlane {
+    fn run(&self) {
+        let storage = &self.storage;
+        let mut tasks = self.tasks.lock();
+        let monitor = storage.transport.task_monitor();
+        let mut run = |name, task: BoxFuture<'static, ()>| {
+            tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
+        };
+        let failing = storage.clone();
+        let admin = self.admin.clone();
+        run(
+            "disk monitor",
+            Box::pin(async move {
+                failing.clone().watch_disk().await;
+                leave_groups(&failing, &admin).await;
+            }),
+        );
+        run("snapshots", Box::pin(storage.clone().take_snapshots()));
+        run("replica repair", Box::pin(storage.clone().repair_groups()));
+        run("transaction recovery", Box::pin(self.requests.clone().resolve_txns()));
+        run("watch notifications", Box::pin(self.node.watches().clone().dispatch_changes()));
+        let tokens = self.node.tokens().clone();
+        let learn_tokens = move |found| tokens.learn_tokens(found);
+        run("cluster metadata", Box::pin(self.metadata.clone().follow(learn_tokens)));
+        run("replica reconciliation", Box::pin(self.reconciler.clone().run()));
+        run("rebalancing", Box::pin(self.rebalancer.clone().run()));
+        run("scheduled backups", Box::pin(self.backups.clone().run_backup_schedule()));
+        run("peer discovery", Box::pin(self.addresses.clone().run()));
+        run("leader discovery", Box::pin(self.leaders.clone().run()));
+        let (groups, transport) = (storage.clone(), storage.transport.clone());
+        run("leader progress", Box::pin(watch_leader_progress(transport, move || groups.replicas.all())));
+        run("availability", Box::pin(self.availability.clone().run()));
+        run("peer disk monitor", Box::pin(self.monitor.clone().watch_peer_disks()));
+        run("node monitor", Box::pin(self.monitor.clone().watch_local()));
+        run("metrics history", Box::pin(self.history.clone().run()));
+        run("memory limits", Box::pin(self.quotas.clone().enforce()));
+        run("tag invalidation", Box::pin(self.quotas.clone().remove_invalidated()));
+        run(
+            "keyspace events",
+            Box::pin(publish_keyspace_events(self.requests.clone(), self.node.resp_bridge().clone())),
+        );
+        run("sentinel master", Box::pin(self.sentinel.clone().run()));
+        run(
+            "sentinel events",
+            Box::pin(self.sentinel.clone().publish_switches(self.node.resp_bridge().clone())),
+        );
+        run("cluster join", Box::pin(self.bootstrap.clone().bootstrap_or_join()));
+        if self.node.authenticator().is_enabled() {
+            run("token refresh", Box::pin(self.node.tokens().clone().confirm_tokens()));
+        }
+    }
+}
+
+/// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
+fn boot_id() -> u64 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
+}
+
+pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
+    let (log_memory, default) = (log_memory_max(config.memory_max), WalOptions::default());
+    WalOptions {
+        segment_bytes: config.log_segment,
+        cache_bytes: log_memory,
+        queue_bytes: default.queue_bytes.min(log_memory as usize),
+        salt: random::bits64(),
+        clock: boot_ns,
+        sync_within: Duration::from_millis(config.sync_within),
+        boot_id,
+        ..default
+    }
+}
+
+/// Opens the log and the snapshots.
+///
+/// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted, the
+/// node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is certain
+/// that the log is there, the snapshots are opened and loaded while the log is read.
+async fn open_stores(
+    config: &Config,
+    in_cluster: bool,
+    progress: Arc<StartProgress>,
+) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
+    let options = log_options(config, boot_id());
+    let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
+    let (found_tx, found) = oneshot::channel();
+    let log = blocking::run(move || {
+        progress.at(StartPhase::Log(0, 0));
+        let read = |result, all| progress.at(StartPhase::Log(result, all));
+        let log = open_log(&data_dir, in_cluster, |dir| {
+            // The receiver lives until the log is open, so sending cannot fail.
+            let _ = found_tx.send(());
+            SharedLog::open_with(dir, options, &read)
+        });
+        progress.at(StartPhase::Snapshots);
+        log
+    });
+    let snapshots = async {
+        found.await.context("the write-ahead log could not be opened")?;
+        let snapshots = blocking::run(move || SnapshotStore::open(snapshot_dir)).await??;
+        let loads = SnapshotPreloads::begin(&snapshots);
+        anyhow::Ok((snapshots, loads))
+    };
+    let (log, snapshots) = tokio::join!(log, snapshots);
+    let opened = log?.and_then(|log| snapshots.map(|(snapshots, loads)| (log, snapshots, loads)));
+    opened.with_context(|| format!("opening {}", config.data_dir.display()))
+}

@@ -1,0 +1,156 @@
+//! Linearizable reads at followers: expiry, locks, slot migration, and the order of pipelined reads.
+
+use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_common::api_types::OperationState;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::Result;
+use quorate_common::trace::Protocol;
+use quorate_group::Batch;
+use quorate_node::{Read, ReadOk};
+use quorate_state::command::{Command, Decide, Expiry, Prepare, Txn, TxnId};
+use quorate_state::map::{KeyRef, ValuePart};
+
+use super::fakes::{key, within};
+use super::harness::{LONG, TestCluster, read, set, until, write};
+use crate::ClusterNode;
+
+fn name_in(node: &ClusterNode, group: GroupId) -> String {
+    (0..).map(|n| format!("key:{n}")).find(|name| node.group_of(&key(name)).unwrap() == group).unwrap()
+}
+
+async fn follower_of(cluster: &TestCluster, group: GroupId) -> &ClusterNode {
+    cluster.at(cluster.leader(group).await % 3 + 1)
+}
+
+/// Returns the values of the leading keys that the fast path reads.
+async fn read_in_place(node: &ClusterNode, names: &[&str]) -> Vec<Option<Bytes>> {
+    let keys: Vec<_> = names.iter().copied().map(key).collect();
+    let mut values = Vec::new();
+    if let Some(reads) = node.confirm_reads(keys.iter().map(KeyRef::from), Consistency::Linearizable).await {
+        node.read_in_place(&reads, Protocol::Resp, |value| {
+            values.push(value.map(Bytes::copy_from_slice));
+            true
+        });
+    }
+    values
+}
+
+/// Checks a key through the fast path, which may decline it, and through the general path.
+async fn assert_value(node: &ClusterNode, name: &str, expected: Option<&'static str>) {
+    let expected = expected.map(Bytes::from);
+    for found in read_in_place(node, &[name]).await {
+        assert_eq!(found, expected);
+    }
+    assert_eq!(read(node, name, Consistency::Linearizable).await.unwrap(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn follower_never_returns_a_key_after_its_deadline() {
+    let cluster = TestCluster::start().await;
+    let follower = follower_of(&cluster, 1).await;
+    let name = name_in(follower, 1);
+    for _ in 0..5 {
+        let Command::Set(mut expiring) = set(&name, "value") else { unreachable!("it is a set") };
+        expiring.expiry = Expiry::AfterMs(20);
+        let written = write(follower, Command::Set(expiring)).await.unwrap();
+        let leader = cluster.at(cluster.leader(1).await);
+        until("the deadline has passed", || leader.storage().time_of(1) > written.time_ms + 20).await;
+        assert_value(follower, &name, None).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
+    let cluster = TestCluster::start().await;
+    let follower = follower_of(&cluster, 1).await;
+    let (locked, other) = (name_in(follower, 1), name_in(follower, 3));
+    let start_ms = write(follower, set(&other, "old")).await.unwrap().time_ms;
+    write(follower, set(&locked, "old")).await.unwrap();
+    let txn = |name: &str| Txn::new(Vec::new(), vec![set(name, "new")]);
+    let id = TxnId(1);
+    let prepare = Command::Prepare(Prepare {
+        id,
+        coordinator: 3,
+        in_order: false,
+        is_pipeline: false,
+        txn: txn(&locked),
+    });
+    let decide =
+        Command::Decide(Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) });
+    for (group, step) in [(1, prepare), (3, decide)] {
+        follower.control.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+    }
+    // On a loaded machine, the transaction may have been aborted as overdue.
+    let decided = read(follower, &other, Consistency::Linearizable).await.unwrap().unwrap();
+    assert_value(follower, &locked, Some(if decided == "new" { "new" } else { "old" })).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn reads_follow_a_migrated_slot_on_every_node() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let name = name_in(node, 1);
+    let slot = key(&name).slot();
+    let migration = async {
+        let started = node.migration().move_slots((slot, slot), 2).await.unwrap();
+        node.operations().wait(&started.id, within(LONG)).await.unwrap().state
+    };
+    let write_and_read = async |value: &'static str| {
+        write(node, set(&name, value)).await.unwrap();
+        for id in 1..=3 {
+            assert_value(cluster.at(id), &name, Some(value)).await;
+        }
+    };
+    let client = async {
+        for value in ["one", "two", "three"].into_iter().cycle() {
+            write_and_read(value).await;
+        }
+    };
+    tokio::select! {
+        state = migration => assert_eq!(state, OperationState::Done),
+        () = client => unreachable!("the loop never ends"),
+    }
+    until("the slot table is updated", || node.group_of(&key(&name)).unwrap() == 2).await;
+    let found = read(node, &name, Consistency::Linearizable).await.unwrap();
+    assert!(found.is_some());
+}
+
+fn number(value: Option<&Bytes>) -> u64 {
+    value.map_or(0, |value| std::str::from_utf8(value).unwrap().parse().unwrap())
+}
+
+fn numbers(found: Vec<Result<ReadOk>>) -> Vec<u64> {
+    found.into_iter().map(|found| number(found.unwrap().entry.map(|entry| entry.value).as_ref())).collect()
+}
+
+/// The writer sets `a` before `b`, so a read of `a` never finds less than an earlier read of `b`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn reads_in_several_groups_see_continuous_writes_in_order() {
+    let cluster = TestCluster::start().await;
+    let (a, b) = (name_in(cluster.at(1), 1), name_in(cluster.at(1), 2));
+    let writer = async {
+        for value in 1..u64::MAX {
+            for name in [&a, &b] {
+                cluster.at(1).write(set(name, value.to_string()), within(LONG)).await.unwrap();
+            }
+        }
+    };
+    let names = [b.as_str(), a.as_str()];
+    let reads = Vec::from(names.map(|name| Read::new(key(name), Consistency::Linearizable, ValuePart::Full)));
+    let reader = async {
+        for round in 0..45 {
+            let node = cluster.at(round % 3 + 1);
+            let pipeline = numbers(node.read_pipeline(reads.clone(), 2, within(LONG)).await);
+            let snapshot = numbers(node.read_consistent(reads.clone(), within(LONG)).await);
+            let in_place = read_in_place(node, &names).await;
+            let in_place: Vec<u64> = in_place.iter().map(|value| number(value.as_ref())).collect();
+            assert!(pipeline.is_sorted() && in_place.is_sorted(), "{pipeline:?}, {in_place:?}");
+            assert!((snapshot[0]..=snapshot[0] + 1).contains(&snapshot[1]), "{snapshot:?}");
+        }
+    };
+    tokio::select! {
+        () = reader => {}
+        () = writer => unreachable!("the loop never ends"),
+    }
+}

@@ -1,0 +1,85 @@
+//! A retried idempotent write is executed once, whichever node receives it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use futures_util::future::join;
+use quorate_common::error::{ErrorKind, Result};
+use quorate_node::{IdempotencyKey, WriteOk};
+use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
+
+use super::fakes::{key, within};
+use super::harness::{LONG, TestCluster};
+use super::watch::rotate_slots_and_leaders;
+
+fn incr(name: &str, by: i64) -> Command {
+    Command::Incr(Incr { key: key(name), by, init: Some(0), condition: Condition::None })
+}
+
+async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
+    let request = IdempotencyKey { caller: String::new(), name: name.into(), arguments: None };
+    cluster.at(node).write_idempotent(command, &request, within(LONG)).await
+}
+
+/// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
+/// move.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_counter_counts_each_request_once() {
+    let (cluster, is_done, sum) =
+        (Arc::new(TestCluster::start().await), Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let clients: Vec<_> = (0..4u64)
+        .map(|client| {
+            let (cluster, is_done, sum) = (cluster.clone(), is_done.clone(), sum.clone());
+            tokio::spawn(async move {
+                for number in 0.. {
+                    if is_done.load(SeqCst) {
+                        return;
+                    }
+                    let name = format!("{client}:{number}");
+                    loop {
+                        let one = |node| write_with_key(&cluster, node % 3 + 1, &name, incr("hits", 1));
+                        let (first, second) = join(one(client), one(client + number + 1)).await;
+                        match (first, second) {
+                            (Ok(first), Ok(second)) => assert_eq!(first.reply, second.reply),
+                            (Err(_), Err(_)) => continue,
+                            _ => {}
+                        }
+                        sum.fetch_add(1, SeqCst);
+                        break;
+                    }
+                }
+            })
+        })
+        .collect();
+    rotate_slots_and_leaders(&cluster).await;
+    is_done.store(true, SeqCst);
+    for client in clients {
+        client.await.unwrap();
+    }
+    let total = cluster.at(1).write(incr("hits", 0), within(LONG)).await.unwrap();
+    let Reply::Written(written) = total.reply else { panic!("{total:?}") };
+    assert_eq!(written.value.unwrap(), sum.load(SeqCst).to_string());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn idempotency_key_covers_one_request_in_one_group() {
+    let cluster = TestCluster::start().await;
+    write_with_key(&cluster, 1, "a", incr("k", 1)).await.unwrap();
+    assert_eq!(
+        write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind,
+        ErrorKind::InvalidValue
+    );
+    let both = |one, other| Command::Txn(Txn::new(Vec::new(), vec![incr(one, 1), incr(other, 1)]));
+    let done = write_with_key(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
+    assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 2), "{done:?}");
+    assert_eq!(write_with_key(&cluster, 3, "b", both("{k}1", "{k}2")).await.unwrap().reply, done.reply);
+    let (one, other) = (0..)
+        .map(|n| (format!("k{n}"), format!("k{}", n + 1)))
+        .find(|(one, other)| cluster.at(1).spans_groups(&[key(one), key(other)]))
+        .unwrap();
+    assert_eq!(
+        write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind,
+        ErrorKind::BadRequest
+    );
+}

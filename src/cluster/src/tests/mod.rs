@@ -1,0 +1,40 @@
+//! Tests with real in-process nodes and scripted fake peers.
+
+mod address_discovery;
+#[cfg(feature = "simulation")]
+mod background_loop_backoff;
+mod backup;
+mod bootstrap;
+mod disk_faults;
+mod disk_usage_soak;
+mod fakes;
+mod fill_lease;
+mod follower_reads;
+mod forward_batching;
+mod frozen_views;
+mod harness;
+mod idempotency;
+mod keyspace;
+mod large_commands;
+mod lease_after_reopen;
+mod locks;
+mod migration;
+mod multi_group;
+mod pipeline_order;
+mod read_through;
+mod rebalance;
+mod rejoin;
+mod replica_gc;
+mod routing;
+mod set_fast_path;
+#[cfg(feature = "simulation")]
+mod simulated;
+mod snapshot_metrics;
+mod snapshot_repair;
+mod staging;
+mod stale_leader_hint;
+mod stale_read;
+mod task_supervision;
+mod txn;
+mod watch;
+mod zones;

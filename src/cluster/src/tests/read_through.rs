@@ -1,0 +1,145 @@
+//! Read-through loading from an HTTP origin.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_base::key::Key;
+use quorate_common::error::{ErrorKind, Result};
+use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
+use quorate_node::limits::ORIGIN_FAILURES_MAX;
+use quorate_node::{LoadedKey, LockAcquisition};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
+
+use super::fakes::{any_local_addr, within};
+use super::harness::{LONG, TestCluster, until};
+use crate::ClusterNode;
+
+/// An HTTP server with a fixed behaviour for each path. It counts requests.
+#[derive(Default)]
+struct Origin {
+    fetches: AtomicUsize,
+    value: AtomicU64,
+}
+
+impl Origin {
+    async fn start() -> (Arc<Self>, LoaderSettings) {
+        let (origin, listener) =
+            (Arc::new(Self::default()), TcpListener::bind(any_local_addr()).await.unwrap());
+        let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
+        let served = origin.clone();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let origin = served.clone();
+                tokio::spawn(async move {
+                    let mut request = vec![0; 4096];
+                    let read = stream.read(&mut request).await.unwrap_or(0);
+                    let request = String::from_utf8_lossy(&request[..read]).into_owned();
+                    let response = origin.respond(request.split(' ').nth(1).unwrap_or_default()).await;
+                    let _ = stream.write_all(&response).await;
+                });
+            }
+        });
+        (
+            origin,
+            LoaderSettings {
+                timeout_ms: Some(30_000),
+                absent_ttl_ms: Some(60_000),
+                ..LoaderSettings::with_url(url)
+            },
+        )
+    }
+
+    async fn respond(&self, path: &str) -> Vec<u8> {
+        self.fetches.fetch_add(1, SeqCst);
+        let (status, body) = match path {
+            "/none" => ("404 Not Found", String::new()),
+            "/broken" => ("500 Internal Server Error", String::new()),
+            "/garbage" => return b"\0\0 what?".to_vec(),
+            "/huge" => ("200 OK", "x".repeat(3 << 20)),
+            "/slow" => {
+                sleep(LONG).await;
+                return Vec::new();
+            }
+            _ => {
+                sleep(Duration::from_millis(50)).await;
+                ("200 OK", self.value.load(SeqCst).to_string())
+            }
+        };
+        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncache-control: max-age=60\r\n");
+        format!("{head}content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
+    }
+}
+
+/// A cluster with a namespace that loads its keys, and the number of that namespace.
+async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
+    let cluster = TestCluster::of(3, |config| config.value_max = 1 << 20).await;
+    let loader = Some(settings);
+    let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
+    cluster.at(1).namespaces().change("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
+    let knows =
+        |node: &ClusterNode| node.namespace("loaded").is_ok_and(|id| node.read_through().has_loader(id));
+    until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
+    let namespace = cluster.at(1).namespace("loaded").unwrap();
+    (cluster, namespace)
+}
+
+async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
+    let key = Key::new(namespace, name.as_bytes()).unwrap();
+    node.read_through().load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_namespace_fetches_each_missing_key_once() {
+    let (origin, settings) = Origin::start().await;
+    let (cluster, namespace) = loading(LoaderSettings { refresh_ms: Some(59_000), ..settings }).await;
+    let readers = (0..100).map(|reader| load(cluster.at(reader % 3 + 1), namespace, "a"));
+    let fetched = join_all(readers).await.into_iter().map(Result::unwrap).filter(|fetched| *fetched).count();
+    assert_eq!((fetched, origin.fetches.load(SeqCst)), (1, 1));
+    for node in [1, 2, 3] {
+        assert!(load(cluster.at(node), namespace, "none").await.is_ok());
+    }
+    assert_eq!(origin.fetches.load(SeqCst), 2);
+    // After one second the value is refreshed in the background.
+    let before = Instant::now();
+    let again = async || {
+        while origin.fetches.load(SeqCst) == 2 {
+            assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    again().await;
+    assert!(before.elapsed() < LONG);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
+    let (origin, settings) = Origin::start().await;
+    let (mut cluster, namespace) = loading(settings).await;
+    let key = Key::new(namespace, b"a").unwrap().fill_lease();
+    let lease = LockAcquisition { key, owner: "3".to_owned(), ttl_ms: 3_600_000, wait_until: Instant::now() };
+    cluster.at(3).locks().acquire(&lease, within(LONG)).await.unwrap();
+    cluster.stop(3).await;
+    assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));
+    assert_eq!(origin.fetches.load(SeqCst), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn failing_origin_opens_the_circuit_breaker() {
+    let (origin, settings) = Origin::start().await;
+    let (cluster, namespace) = loading(LoaderSettings { timeout_ms: Some(3000), ..settings }).await;
+    for name in ["broken", "garbage", "huge", "slow"] {
+        let failed = load(cluster.at(1), namespace, name).await.unwrap_err();
+        assert_eq!(failed.kind, ErrorKind::OriginFailed, "{name}: {failed}");
+    }
+    while load(cluster.at(1), namespace, "broken").await.unwrap_err().retry_after_ms.is_none() {}
+    assert!(origin.fetches.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
+    // Other nodes and namespaces have their own circuit breakers.
+    assert_eq!(load(cluster.at(2), namespace, "a").await, Ok(true));
+    assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
+    assert_eq!(load(cluster.at(1), 0, "b").await, Ok(false));
+}

@@ -1,0 +1,180 @@
+//! Self-healing under adverse conditions, automatic growth, and cancelled slot migrations.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_base::slot::SLOTS;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{OperationState, RebalanceSettings};
+use quorate_common::config::Config;
+use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
+use tokio::time::Instant;
+
+use super::harness::{LONG, TestCluster, until};
+use crate::ClusterNode;
+use crate::admin_requests::GroupChange;
+
+fn heals(config: &mut Config) {
+    (config.rebalance, config.replace_after) = (true, 2_000);
+}
+
+fn metadata(node: &ClusterNode) -> Arc<ClusterMetadata> {
+    node.control.requests.metadata().unwrap()
+}
+
+fn voters(node: &ClusterNode, group: GroupId) -> Vec<NodeId> {
+    node.control.storage.replicas.get(group).unwrap().status().voters().into_iter().collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
+    let mut cluster = TestCluster::of(4, |config| {
+        heals(config);
+        config.groups = 2;
+    })
+    .await;
+    let node = cluster.at(3).clone();
+    assert_eq!((voters(&node, 1), voters(&node, 2)), (vec![1, 2, 3], vec![2, 3, 4]));
+    let started = node.membership().change_group(1, GroupChange::AddLearner(4)).await.unwrap();
+    let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
+    assert_eq!(finished.state, OperationState::Done);
+    let moving = node.control.operations.create("move-slots", None, None);
+    node.control.operations.record(moving.clone()).await.unwrap();
+    cluster.stop(2).await;
+    let replaced =
+        until("node 2 is replaced", || [1, 2].iter().all(|&group| voters(&node, group) == [1, 3, 4]));
+    node.control.operations.with_heartbeat(&moving, replaced).await;
+    assert!(metadata(&node).is_running(&moving.id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn group_without_quorum_does_not_block_healing() {
+    let mut cluster = TestCluster::of(5, |config| {
+        heals(config);
+        config.groups = 2;
+    })
+    .await;
+    let node = cluster.at(3).clone();
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    until("group 2 is fully replicated", || voters(&node, 2) == [3, 4, 5]).await;
+    assert_eq!(voters(&node, 1), [1, 2, 3]);
+}
+
+/// Nothing would complete a joint configuration whose leader has failed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn change_of_one_voter_is_one_log_entry() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(cluster.leader(1).await);
+    let (replica, gone) = (node.control.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
+    until("every voter has responded", || {
+        replica.status().view(false).replicas.iter().all(|voter| voter.healthy)
+    })
+    .await;
+    let before = replica.status().view(false).log_last.unwrap();
+    replica.members().remove_voter(gone).await.unwrap();
+    until("the voter is gone", || !metadata(node).groups[&1].contains(&gone)).await;
+    assert_eq!(replica.status().view(false).log_last, Some(before + 1));
+}
+
+/// Simulates a leader failing between a membership change and its metadata update.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn wrong_replica_sets_in_the_metadata_are_corrected() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let wrong = |metadata: &mut ClusterMetadata| {
+        metadata.groups.extend([(1, BTreeSet::from([1, 2])), (2, BTreeSet::from([1, 2, 3, 4]))]);
+        metadata.record(new_operation(1, "wrong", None, None));
+        Ok(MetadataChange::Write(()))
+    };
+    node.control.metadata.update(wrong).await.unwrap();
+    until("the metadata is corrected", || {
+        let metadata = metadata(node);
+        !metadata.operations.is_empty() && metadata.groups.values().all(|nodes| nodes.iter().eq(&[1, 2, 3]))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_meta_group_spreads_over_zones_that_come_later() {
+    let mut cluster = TestCluster::with(|config| {
+        (config.rebalance, config.groups) = (true, 1);
+        config.zone = if config.id == 3 { "b" } else { "a" }.to_owned();
+    })
+    .await;
+    let new = cluster.join("c").await;
+    let spread = || matches!(voters(cluster.at(3), META_GROUP)[..], [1 | 2, 3, last] if last == new);
+    until("each zone has one vote", spread).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn cancelled_migration_suspends_slot_rebalancing() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let started = node.migration().move_slots((0, SLOTS - 1), 1).await.unwrap();
+    node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
+    // This operation is never executed, so it cannot finish before it is cancelled.
+    let spread = node.control.operations.create("move-slots", None, None);
+    let begin = |metadata: &mut ClusterMetadata| {
+        metadata.rebalances = true;
+        Ok(MetadataChange::Write(metadata.begin_migration(&spread)))
+    };
+    assert!(node.control.metadata.update(begin).await.unwrap());
+    assert_eq!(node.operations().cancel(&spread.id).await.unwrap().detail, "cancelled");
+    // Leaders move only in a round that has skipped the slots.
+    for group in 1..=3 {
+        node.membership().transfer_leader(group, 1, Instant::now() + LONG).await.unwrap();
+    }
+    until("leaders have spread", || metadata(node).operations[0].kind == "spread-leaders").await;
+    assert_eq!(metadata(node).table().slots_of(1).len(), usize::from(SLOTS));
+    let plan = node.rebalancer().status(None).await.unwrap().next;
+    assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
+    let resume = RebalanceSettings { paused: Some(false), replication_factor: None };
+    node.rebalancer().configure(resume).await.unwrap();
+    until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn new_cluster_with_more_nodes_than_replicas_has_one_group_for_each() {
+    let cluster = TestCluster::of(2, |config| (config.groups, config.replication_factor) = (0, 1)).await;
+    let metadata = metadata(cluster.at(1));
+    assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn configured_number_of_groups_is_fixed() {
+    let cluster = TestCluster::of(1, |config| config.groups = 2).await;
+    let metadata = metadata(cluster.at(1));
+    assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn interrupted_growth_is_completed() {
+    let mut cluster = TestCluster::of(1, |config| {
+        (config.groups, config.replication_factor, config.replace_after) = (0, 1, 2_000);
+    })
+    .await;
+    cluster.join("").await;
+    cluster.join("").await;
+    let node = cluster.at(1);
+    // This is the state after a rebalancer has failed between the first new group and the second.
+    let interrupt = |metadata: &mut ClusterMetadata| {
+        metadata.rebalances = true;
+        Ok(MetadataChange::Write(metadata.add_group(2)))
+    };
+    assert_eq!(node.control.metadata.update(interrupt).await.unwrap(), Some(2));
+    until("each node has a third of the slots", || {
+        let metadata = metadata(node);
+        let nodes: BTreeSet<_> = metadata.groups.values().flatten().collect();
+        // The slot table is expensive to build at every poll.
+        let slots = |group: GroupId| -> u16 {
+            let ranges = metadata.slots.iter().filter(|range| range.group == group);
+            ranges.map(|range| range.last - range.first + 1).sum()
+        };
+        nodes.len() == 3 && (1..=3).all(|group| slots(group) >= SLOTS / 3)
+    })
+    .await;
+    assert!(metadata(node).adds_groups);
+}

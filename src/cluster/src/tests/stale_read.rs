@@ -1,0 +1,53 @@
+//! Local reads on a node without a replica, which forwards them.
+
+use std::time::Duration;
+
+use quorate_common::config::read_consistency::Consistency;
+use quorate_group::{GroupQuery, QueryOutput, QueryResult};
+use quorate_node::rpc;
+use quorate_node::rpc::{GroupRead, GroupResponse};
+use quorate_state::map::{Lookup, ValuePart};
+
+use super::fakes::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn state(version: u64) -> GroupResponse {
+    let findings = QueryOutput::Keys(vec![Lookup::Miss]);
+    GroupResponse {
+        reading: QueryResult { time_ms: 9, version, last_txn_version: 0, output: findings },
+        staleness_ms: None,
+    }
+}
+
+/// Reads a key of a remote group, continually restoring the cached leader.
+async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
+    let (group, consistency) = (REMOTE_GROUP, Consistency::Local);
+    let query = GroupQuery::Keys(vec![(key("key"), ValuePart::Full)]);
+    let read = GroupRead { group, consistency, timeout_ms: 5000, query };
+    let naming = async {
+        loop {
+            single.introduce(2, &other.addr());
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::select! {
+        result = single.control().requests.read_group(read, within(5 * SECOND)) => result.unwrap(),
+        () = naming => unreachable!("the loop never ends"),
+    }
+}
+
+/// Simulates reading from one replica and then from another that lags.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_reads_are_monotonic_across_replicas() {
+    let single = SingleNode::start().await;
+    let versions = [130, 124, 130, 131];
+    let other = FakePeer::start(2, rpc::READ, move |call| {
+        Some(rpc::put_forwarded(&Ok(state(versions[call - 1])), rpc::put_response))
+    })
+    .await;
+    assert_eq!(read(&single, &other).await, state(130));
+    assert_eq!(read(&single, &other).await, state(130), "version 124 was rejected and the read retried");
+    assert_eq!(read(&single, &other).await, state(131));
+    assert_eq!(other.calls(), versions.len());
+}

@@ -1,0 +1,316 @@
+//! Cross-group writes and reads are atomic, even when nodes fail.
+
+use std::time::Duration;
+
+use quorate_base::GroupId;
+use quorate_base::key::Key;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_group::Batch;
+use quorate_node::Read;
+use quorate_node::limits::TXN_OVERDUE;
+use quorate_state::command::{
+    Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
+};
+use quorate_state::map::ValuePart;
+
+use super::fakes::{SingleNode, key, within};
+use super::harness;
+use super::harness::{LONG, TestCluster};
+use crate::ClusterNode;
+
+/// One key of each group, in ascending order of the groups.
+pub(super) fn one_of_each_group(node: &ClusterNode) -> Vec<Key> {
+    let groups = 1..=3;
+    let first = |group: GroupId| {
+        (0..).map(|n| key(&format!("key:{n}"))).find(|key| node.group_of(key).unwrap() == group).unwrap()
+    };
+    groups.map(first).collect()
+}
+
+fn set(key: &Key, value: &str) -> Command {
+    harness::set(std::str::from_utf8(key.user_key()).unwrap(), value.to_owned())
+}
+
+fn txn(watched: &[(&Key, Condition)], commands: Vec<Command>) -> Txn {
+    Txn::new(watched.iter().map(|(key, condition)| ((*key).clone(), *condition)).collect(), commands)
+}
+
+/// Reads the keys' values at a single point in time.
+async fn values(node: &ClusterNode, keys: &[Key]) -> Vec<Option<String>> {
+    let read = |key: &Key| Read {
+        key: key.clone(),
+        consistency: Consistency::Linearizable,
+        max_staleness: None,
+        part: ValuePart::Full,
+    };
+    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
+    let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
+    found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
+}
+
+fn some(values: &[&str]) -> Vec<Option<String>> {
+    values.iter().map(|value| Some((*value).to_owned()).filter(|value| !value.is_empty())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_commits_in_all_groups_or_none() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
+    let keys = one_of_each_group(node);
+    let write_all = |value: &str| keys.iter().map(|key| set(key, value)).collect::<Vec<_>>();
+    let absent = keys.iter().map(|key| (key, Condition::Absent)).collect::<Vec<_>>();
+    let done = harness::write(node, Command::Txn(txn(&absent, write_all("one")))).await.unwrap();
+    assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 3), "{done:?}");
+    assert_eq!(values(node, &keys).await, some(&["one", "one", "one"]));
+    // Whichever group's condition fails, nothing changes.
+    for key in &keys {
+        let refused = txn(&[(key, Condition::Absent)], write_all("two"));
+        let done = harness::write(node, Command::Txn(refused)).await.unwrap();
+        assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
+    }
+    assert_eq!(values(node, &keys).await, some(&["one", "one", "one"]));
+    // Replies come in the order of the commands.
+    let get = |key: &Key| Command::Get(Get::full(key.clone()));
+    let mixed = vec![get(&keys[2]), set(&keys[0], "zero"), get(&keys[0]), get(&keys[1])];
+    let Reply::Many(replies) = harness::write(node, Command::Txn(txn(&[], mixed))).await.unwrap().reply
+    else {
+        panic!("the transaction did not commit")
+    };
+    let found = |reply: &Reply| match reply {
+        Reply::Found(Some(entry)) => String::from_utf8(entry.value.to_vec()).unwrap(),
+        other => format!("{other:?}").split('(').next().unwrap().to_owned(),
+    };
+    assert_eq!(replies.iter().map(found).collect::<Vec<_>>(), ["one", "Written", "zero", "one"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rename_and_branch_work_across_groups() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
+    let keys = one_of_each_group(node);
+    harness::write(node, set(&keys[0], "value")).await.unwrap();
+    let rename = |from: &Key, to: &Key, if_absent| {
+        Command::Rename(Rename { from: from.clone(), to: to.clone(), if_absent })
+    };
+    let done = harness::write(node, rename(&keys[0], &keys[1], false)).await.unwrap();
+    assert!(matches!(done.reply, Reply::Written(_)), "{done:?}");
+    assert_eq!(values(node, &keys).await, some(&["", "value", ""]));
+    let missing = harness::write(node, rename(&keys[0], &keys[2], false)).await.unwrap();
+    assert_eq!(missing.reply, Reply::Rejected(Rejection::Missing));
+    // Within a transaction, a command finds what those before it did.
+    let steps =
+        vec![set(&keys[0], "new"), rename(&keys[0], &keys[2], true), rename(&keys[1], &keys[0], true)];
+    harness::write(node, Command::Txn(txn(&[], steps))).await.unwrap();
+    assert_eq!(values(node, &keys).await, some(&["value", "", "new"]));
+
+    let branch = |condition| {
+        let compared = vec![(keys[0].clone(), Condition::Present), (keys[1].clone(), condition)];
+        let (then, otherwise) = (vec![set(&keys[1], "then")], vec![set(&keys[2], "else")]);
+        Command::Branch(Branch { compared, then, otherwise })
+    };
+    for (condition, expected) in [(Condition::Absent, true), (Condition::Absent, false)] {
+        let done = harness::write(node, branch(condition)).await.unwrap();
+        let Reply::Branched { succeeded, replies } = done.reply else { panic!("{done:?}") };
+        assert_eq!((succeeded, replies.len()), (expected, 1));
+    }
+    assert_eq!(values(node, &keys).await, some(&["value", "then", "else"]));
+}
+
+/// Clients on all nodes transfer money between accounts in all groups. Every consistent read finds the same
+/// total, even after transfers that timed out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn transfers_between_groups_keep_the_sum() {
+    const ACCOUNTS: usize = 6;
+    const TRANSFERS: usize = 40;
+    let cluster = TestCluster::start().await;
+    let accounts: Vec<Key> = (0..ACCOUNTS).map(|n| key(&format!("account:{n}"))).collect();
+    let full = accounts.iter().map(|key| set(key, "100")).collect();
+    harness::write(cluster.at(1), Command::Txn(txn(&[], full))).await.unwrap();
+    let add =
+        |key: &Key, by| Command::Incr(Incr { key: key.clone(), by, init: None, condition: Condition::None });
+    let movers = (1..=3).map(|id| {
+        let (node, accounts) = (cluster.at(id).clone(), accounts.clone());
+        tokio::spawn(async move {
+            let mut transferred = 0;
+            for round in 0..TRANSFERS {
+                let (from, to) = (round % ACCOUNTS, (round * 5 + id as usize) % ACCOUNTS);
+                let transfer = txn(&[], vec![add(&accounts[from], -7), add(&accounts[to], 7)]);
+                if let Ok(done) = harness::write(&node, Command::Txn(transfer)).await {
+                    assert!(matches!(done.reply, Reply::Many(_)), "{done:?}");
+                    transferred += 1;
+                }
+            }
+            transferred
+        })
+    });
+    let movers: Vec<_> = movers.collect();
+    let mut reads = 0;
+    while !movers.iter().all(|mover| mover.is_finished()) || reads == 0 {
+        let balances = values(cluster.at(reads % 3 + 1), &accounts).await;
+        let sum: i64 =
+            balances.iter().map(|balances| balances.as_ref().unwrap().parse::<i64>().unwrap()).sum();
+        assert_eq!(sum, 100 * ACCOUNTS as i64, "{balances:?}");
+        reads += 1;
+    }
+    for mover in movers {
+        assert!(mover.await.unwrap() > 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
+    let single = SingleNode::start().await;
+    let requests = &single.control().requests;
+    let keys = one_of_each_group(&single.node);
+    let start_ms = harness::write(&single.node, set(&keys[2], "old")).await.unwrap().time_ms;
+    let (slow, abandoned) = (TxnId(1), TxnId(2));
+    let _heartbeats = requests.send_txn_heartbeats(slow);
+    let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
+    for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
+        let txn = txn(&[], vec![set(key, "new")]);
+        let prepare =
+            Command::Prepare(Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn });
+        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+    }
+    // This write waits until the later transaction is aborted, so the earlier one is overdue too.
+    harness::write(&single.node, set(&other, "free")).await.unwrap();
+    let decide = Decide { id: slow, start_ms, participants: vec![1], in_order: false, txn: txn(&[], vec![]) };
+    let decided =
+        requests.write_group(3, Batch::new(&[Command::Decide(decide)]), within(LONG)).await.unwrap();
+    assert_eq!(decided.replies, [Reply::Many(Vec::new())]);
+}
+
+/// The coordinator fails either before or after the decision.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn groups_resolve_abandoned_transactions() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let requests = &node.control.requests;
+    let keys = one_of_each_group(node);
+    for (number, is_decided) in [(1, false), (2, true)] {
+        let id = TxnId(number);
+        let old = harness::write(node, set(&keys[0], "old")).await.unwrap();
+        let txn = |index: usize| txn(&[], vec![set(&keys[index], "new")]);
+        let prepare = Command::Prepare(Prepare {
+            id,
+            coordinator: 3,
+            in_order: false,
+            is_pipeline: false,
+            txn: txn(0),
+        });
+        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+        let decide = Command::Decide(Decide {
+            id,
+            start_ms: old.time_ms,
+            participants: vec![1],
+            in_order: false,
+            txn: txn(2),
+        });
+        if is_decided {
+            requests.write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG)).await.unwrap();
+        }
+        let started = std::time::Instant::now();
+        let expected = if is_decided { "new" } else { "old" };
+        assert_eq!(values(node, &keys[..1]).await, some(&[expected]));
+        assert!(started.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", started.elapsed());
+        if !is_decided {
+            let late = requests.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
+            assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "the transaction was aborted");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() {
+    let single = SingleNode::start().await;
+    let keys = one_of_each_group(&single.node);
+    harness::write(&single.node, set(&keys[0], &"x".repeat(1 << 20))).await.unwrap();
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
+    let mut reads = vec![read(&keys[0]); (quorate_base::limits::REPLY_BYTES_MAX >> 20) + 1];
+    reads.push(read(&keys[1]));
+    // This is the last step of a read whose keys keep changing.
+    let results = single.control().requests.read_by_transaction(&reads, within(LONG)).await;
+    assert_eq!(results.len(), reads.len());
+    for result in results {
+        assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
+    let keys = one_of_each_group(node);
+    let latches = node.latch(&keys[..2], within(LONG)).await.unwrap();
+    harness::write(node, set(&keys[2], "free")).await.unwrap();
+    let refused = node.write(set(&keys[0], "early"), within(Duration::from_millis(100))).await.unwrap_err();
+    assert_eq!(refused.outcome, Some(quorate_util::outcome::Outcome::NotApplied));
+
+    let own = txn(&[(&keys[0], Condition::Absent)], vec![set(&keys[0], "own"), set(&keys[1], "own")]);
+    let (queued, committed) = tokio::join!(
+        harness::write(node, set(&keys[0], "queued")),
+        node.commit_latched(own, latches, within(LONG))
+    );
+    queued.unwrap();
+    assert!(matches!(committed.unwrap().reply, Reply::Many(_)));
+    assert_eq!(values(node, &keys).await, some(&["queued", "own", "free"]));
+}
+
+/// Increments each key in one transaction, if it is still as `found`.
+fn increments(keys: &[Key], found: &[quorate_node::ReadOk]) -> Txn {
+    let watched = keys.iter().cloned().zip(found.iter().map(|found| found.unchanged())).collect();
+    Txn::new(watched, keys.iter().map(increment).collect())
+}
+
+fn increment(key: &Key) -> Command {
+    Command::Incr(Incr { key: key.clone(), by: 1, init: None, condition: Condition::None })
+}
+
+async fn read_all(node: &ClusterNode, keys: &[Key]) -> Vec<quorate_node::ReadOk> {
+    let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
+    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
+    found.into_iter().map(Result::unwrap).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn latched_transactions_commit_beside_writers() {
+    const ROUNDS: u64 = 12;
+    let cluster = TestCluster::start().await;
+    let keys = one_of_each_group(cluster.at(1));
+    let zeros = keys.iter().map(|key| set(key, "0")).collect();
+    harness::write(cluster.at(1), Command::Txn(txn(&[], zeros))).await.unwrap();
+    let mut writers = tokio::task::JoinSet::new();
+    for writer in 0..8 {
+        let (node, write) = (cluster.at(writer % 3 + 1).clone(), increment(&keys[writer as usize % 2]));
+        writers.spawn(async move { while harness::write(&node, write.clone()).await.is_ok() {} });
+    }
+    let mut committed = 0;
+    for round in 0..ROUNDS {
+        let (node, keys) = (cluster.at(round % 3 + 1), &keys[..1 + round as usize % 2]);
+        let latches = node.latch(keys, within(LONG)).await.unwrap();
+        let own = increments(keys, &read_all(node, keys).await);
+        let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+        committed += u64::from(matches!(done.reply, Reply::Many(_)));
+    }
+    writers.shutdown().await;
+    // A leader change may cost a latch.
+    assert!(committed >= ROUNDS - 2, "{committed} of {ROUNDS} first attempts committed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn commit_is_validated_after_a_leader_change_ends_its_latch() {
+    let mut cluster = TestCluster::start().await;
+    let leader = cluster.leader(1).await;
+    let node = cluster.at(leader % 3 + 1).clone();
+    let keys = &one_of_each_group(&node)[..1];
+    harness::write(&node, set(&keys[0], "0")).await.unwrap();
+    let latches = node.latch(keys, within(LONG)).await.unwrap();
+    let own = increments(keys, &read_all(&node, keys).await);
+    cluster.stop(leader).await;
+    // The read returns once there is a new leader.
+    read_all(&node, keys).await;
+    harness::write(&node, set(&keys[0], "7")).await.unwrap();
+    let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+    assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
+}
