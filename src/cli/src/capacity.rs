@@ -7,12 +7,11 @@
 //! | disk | the size limit of the snapshot store, and the log |
 //! | CPU time | `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may need less |
 
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::{Format, Output};
+use quorate_cli_base::text_format::format_bytes;
 use quorate_common::config::units;
 use serde::Serialize;
-
-use crate::error::Failure;
-use crate::output::{Format, Output};
-use crate::text_format::format_bytes;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;

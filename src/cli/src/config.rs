@@ -8,6 +8,10 @@ use std::path::PathBuf;
 
 use clap::error::Error;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use quorate_cli_base::api_client::unusable_tls_files;
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::{Format, Output, warn};
+use quorate_cli_base::text_format::Table;
 use quorate_common::config::load::{Origin, RawSetting, load_with_origins, variable_warning};
 use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
@@ -16,12 +20,8 @@ use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
-use crate::api_client::unusable_tls_files;
 use crate::cgroup;
-use crate::error::Failure;
 use crate::limits::CONTAINER_MEMORY_DIVISOR;
-use crate::output::{Format, Output, warn};
-use crate::text_format::Table;
 
 /// Where the settings of a node come from, besides the environment.
 #[derive(Debug, clap::Args)]

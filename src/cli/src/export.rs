@@ -10,6 +10,12 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_cli_base::api_client::read_failed;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::output::warn;
+use quorate_cli_base::progress;
+use quorate_cli_base::progress::{Progress, Unit};
 use quorate_client::ApiRequest;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_commands::protocol::encode;
@@ -21,13 +27,7 @@ use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::RdbValue;
 
-use crate::api_client::read_failed;
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
-use crate::output::warn;
-use crate::progress;
-use crate::progress::{Progress, Unit};
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

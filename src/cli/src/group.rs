@@ -2,18 +2,18 @@
 
 use hyper::Method;
 use quorate_base::{GroupId, NodeId};
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Failure, Subject};
+use quorate_cli_base::output::{confirm, needs_confirmation};
+use quorate_cli_base::text_format::{Table, format_bytes, format_optional, ids};
 use quorate_cluster::limits::GROUPS_ADDED_MAX;
 use quorate_common::api_types::GroupView;
 use serde_json::json;
 
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Failure, Subject};
 use crate::operation;
 use crate::operation::OperationStart;
-use crate::output::{confirm, needs_confirmation};
 use crate::status::{or_unknown, summary};
-use crate::text_format::{Table, format_bytes, format_optional, ids};
 
 const GROUPS: &str = "/v1/cluster/groups";
 const SLOTS: &str = "/v1/cluster/slots";

@@ -115,7 +115,7 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
-    use crate::output::Format;
+    use quorate_cli_base::output::Format;
 
     #[test]
     fn overview_lists_every_command_and_the_connection_flags() {

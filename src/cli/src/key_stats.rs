@@ -1,13 +1,12 @@
 //! `quorate hotkeys` and `quorate bigkeys`: reports on the keys of the whole cluster.
 
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output;
+use quorate_cli_base::text_format::{Table, format_bytes, format_optional};
 use quorate_common::api_types::{KeyReport, ReportedKey};
 use quorate_http::limits::REPORTED_KEYS_DEFAULT;
-
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::Failure;
-use crate::output;
-use crate::text_format::{Table, format_bytes, format_optional};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReportArgs {

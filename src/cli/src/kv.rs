@@ -7,15 +7,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use hyper::header::IF_NONE_MATCH;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT};
+use quorate_cli_base::output::{Format, print_if_terminal};
 use quorate_common::config::units;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT};
-use crate::output::{Format, print_if_terminal};
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]

@@ -11,20 +11,15 @@
 
 #![forbid(unsafe_code)]
 
-mod api_client;
-mod backup;
 mod capacity;
 mod cgroup;
-mod command_context;
 mod config;
 mod demo;
 mod doctor;
-mod error;
 mod examples;
 mod export;
 mod group;
 mod help;
-mod import;
 mod key_stats;
 mod kv;
 pub mod limits;
@@ -33,9 +28,7 @@ mod mirror;
 mod namespace;
 mod node;
 mod operation;
-mod output;
 mod process_setup;
-mod progress;
 mod rebalance;
 #[cfg(test)]
 mod reference_docs;
@@ -44,7 +37,6 @@ mod scan;
 mod serve;
 mod slow_log;
 mod status;
-mod text_format;
 mod tls;
 mod token;
 mod usage;
@@ -54,10 +46,12 @@ mod watch;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use command_context::{ApiSession, GlobalArgs};
-use error::{Exit, Failure};
-use output::{Format, Output};
+use quorate_cli_base::command_context::{ApiSession, GlobalArgs};
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output;
+use quorate_cli_base::output::{Format, Output};
 use quorate_common::config::load::client_variable_warning;
+use quorate_import::backup;
 
 /// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
 #[derive(Debug, Parser)]
@@ -99,7 +93,7 @@ enum Subcommands {
     /// Export a point-in-time copy of a namespace as JSON lines or Redis commands
     Export(export::ExportArgs),
     /// Import keys from a Redis dump, a running Redis, another cluster, or JSON lines
-    Import(import::ImportArgs),
+    Import(quorate_import::ImportArgs),
     /// Print a key's remaining TTL
     Ttl(kv::TtlArgs),
     /// Set a key's TTL
@@ -190,7 +184,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Mirror(args) => run_with_session("mirror", cli.global, mirror::run, args),
         Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
         Subcommands::Export(args) => run_with_session("export", cli.global, export::run, args),
-        Subcommands::Import(args) => run_with_session("import", cli.global, import::run, args),
+        Subcommands::Import(args) => run_with_session("import", cli.global, quorate_import::run, args),
         Subcommands::Ttl(args) => run_with_session("ttl", cli.global, kv::ttl, args),
         Subcommands::Touch(args) => run_with_session("touch", cli.global, kv::touch, args),
         Subcommands::Status(args) => run_with_session("status", cli.global, status::run, args),

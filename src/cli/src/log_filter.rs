@@ -2,13 +2,12 @@
 
 use hyper::Method;
 use quorate_base::NodeId;
+use quorate_cli_base::api_client::{ApiClient, CliRequest};
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, Subject};
 use quorate_client::parse_endpoint;
 use quorate_common::api_types::NodeView;
 use serde_json::{Value, json};
-
-use crate::api_client::{ApiClient, CliRequest};
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, Subject};
 
 const LOG: &str = "/v1/log";
 

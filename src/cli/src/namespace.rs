@@ -3,6 +3,11 @@
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_base::key::NUMBERED_NAMESPACES;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Failure, Subject};
+use quorate_cli_base::output::confirm_unless;
+use quorate_cli_base::text_format::{Table, format_bytes};
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::config::units;
 use quorate_common::namespace::{
@@ -10,12 +15,6 @@ use quorate_common::namespace::{
 };
 use quorate_util::redact::redact_url;
 use serde_json::{Map, Value, json};
-
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Failure, Subject};
-use crate::output::confirm_unless;
-use crate::text_format::{Table, format_bytes};
 
 const NAMESPACES: &str = "/v1/namespaces";
 

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_base::NodeId;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, Subject};
+use quorate_cli_base::output::{confirm, needs_confirmation};
+use quorate_cli_base::progress::{Progress, Unit};
+use quorate_cli_base::text_format::plural;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeView};
 use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
-use crate::output::{confirm, needs_confirmation};
-use crate::progress::{Progress, Unit};
-use crate::text_format::plural;
 use crate::{operation, status};
 
 const NODES: &str = "/v1/cluster/nodes";

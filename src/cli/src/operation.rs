@@ -5,17 +5,16 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_cli_base::api_client::{CliRequest, CliResponse};
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, Subject};
+use quorate_cli_base::output::Format;
+use quorate_cli_base::progress::{Progress, Unit};
+use quorate_cli_base::text_format::{Table, format_optional};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_util::clock::wall_ms;
 use quorate_util::outcome::Outcome;
 use tokio::time::sleep;
-
-use crate::api_client::{CliRequest, CliResponse};
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, Subject};
-use crate::output::Format;
-use crate::progress::{Progress, Unit};
-use crate::text_format::{Table, format_optional};
 
 const OPERATIONS: &str = "/v1/operations";
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);

@@ -3,37 +3,15 @@
 use std::io;
 use std::thread::available_parallelism;
 
+use quorate_cli_base::error::{Exit, Failure};
 use quorate_common::config::Config;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
 use tracing::warn;
 
-use crate::error::{Exit, Failure};
 use crate::limits::{HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
-
-/// The listeners for the termination signals, SIGTERM and SIGINT.
-#[derive(Debug)]
-pub(crate) struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-}
-
-impl Signals {
-    /// Installs handlers for SIGTERM and SIGINT, which would otherwise terminate the process.
-    pub(crate) fn new() -> std::io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    pub(crate) async fn next(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
-}
 
 /// Makes the kernel kill this process when its parent ends. The parent must be `parent`.
 ///

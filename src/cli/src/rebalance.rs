@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure, Subject};
+use quorate_cli_base::output::{Format, confirm_unless, warn};
+use quorate_cli_base::progress::{Progress, Unit};
+use quorate_cli_base::text_format::{Table, format_optional, ids, plural};
 use quorate_common::api_types::{ClusterView, GroupSummary, MoveView, RebalanceView};
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, Subject};
-use crate::output::{Format, confirm_unless, warn};
-use crate::progress::{Progress, Unit};
 use crate::status;
-use crate::text_format::{Table, format_optional, ids, plural};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 const POLL: Duration = Duration::from_millis(500);

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use clap::{Arg, Command};
+use quorate_cli_base::error::Exit;
 use quorate_common::config::settings::SETTINGS;
 
-use crate::error::Exit;
 use crate::{examples, help};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");

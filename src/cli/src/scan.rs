@@ -2,15 +2,15 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::output::Format;
 use quorate_http::limits::SCAN_LIMIT_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::kv::{BASE64_PREFIX, encode};
-use crate::output::Format;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ScanArgs {

@@ -1,15 +1,14 @@
 //! `quorate slowlog`: shows the slow operations of all nodes.
 
 use quorate_base::NodeId;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output;
+use quorate_cli_base::text_format::Table;
 use quorate_common::trace::SlowLogEntry;
 use quorate_util::clock::wall_ms;
 use serde_json::json;
-
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::Failure;
-use crate::output;
-use crate::text_format::Table;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SlowLogArgs {

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 
 use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use quorate_cli_base::error::Failure;
 use quorate_util::redact::redact_url;
 
-use crate::error::Failure;
 use crate::{Cli, help};
 
 /// Parses the process's arguments. Help, and a usage error in text format, end the process.
@@ -94,7 +94,7 @@ fn as_failure(error: &clap::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Exit;
+    use quorate_cli_base::error::Exit;
 
     fn arguments(line: &str) -> impl Iterator<Item = OsString> {
         line.split(' ').map(OsString::from)

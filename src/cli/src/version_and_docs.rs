@@ -6,10 +6,9 @@ use std::path::PathBuf;
 
 use clap::{Command, ValueEnum};
 use clap_complete::aot::{Shell, generate};
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::{Format, Output};
 use quorate_node::VERSION;
-
-use crate::error::Failure;
-use crate::output::{Format, Output};
 
 /// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
 const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");

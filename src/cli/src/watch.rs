@@ -1,13 +1,13 @@
 //! `quorate watch`: prints changes to keys until it is interrupted.
 
+use quorate_cli_base::api_client::read_failed;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::output::{Format, warn};
 use quorate_client::WatchOptions;
 use serde_json::Value;
 
-use crate::api_client::read_failed;
-use crate::command_context::ApiSession;
-use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::kv::BASE64_PREFIX;
-use crate::output::{Format, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use quorate_base::NodeId;
+use quorate_cli_base::error::Failure;
 use tempfile::TempDir;
 
 use super::plan::DemoPlan;
-use crate::error::Failure;
 
 /// The directory in which the nodes store their data.
 #[derive(Debug)]

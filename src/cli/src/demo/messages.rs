@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::text_format::Table;
 use serde_json::{Value, json};
 
 use super::data_dir::DemoDir;
 use super::plan::{DemoPlan, NodePlan};
 use super::processes::NodeExit;
-use crate::error::{Exit, Failure, quote};
-use crate::text_format::Table;
 
 const LOG_TAIL_LINES: usize = 5;
 /// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.

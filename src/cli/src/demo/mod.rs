@@ -16,16 +16,16 @@ use data_dir::DemoDir;
 use plan::DemoPlan;
 use processes::Children;
 use quorate_base::NodeId;
+use quorate_cli_base::api_client::{ApiClient, TlsFlags};
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::{Output, print_if_terminal};
+use quorate_cli_base::signals::Signals;
 use quorate_net::tls::Dialer;
 use serde_json::json;
 use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::api_client::{ApiClient, TlsFlags};
-use crate::error::Failure;
-use crate::output::{Output, print_if_terminal};
-use crate::process_setup::Signals;
 use crate::tls;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

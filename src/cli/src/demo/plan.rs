@@ -4,9 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use quorate_base::NodeId;
-
-use crate::error::{Exit, Failure, quote};
-use crate::text_format::plural;
+use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::text_format::plural;
 
 const NODES_DEFAULT: u16 = 3;
 /// The largest number of nodes in a demo. It keeps the HTTP ports below the peer ports.

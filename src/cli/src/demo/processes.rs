@@ -10,11 +10,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_cli_base::error::Failure;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
 use super::plan::{DemoPlan, NodePlan};
-use crate::error::Failure;
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);

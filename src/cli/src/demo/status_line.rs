@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
+use quorate_cli_base::api_client::{ApiClient, CliRequest};
+use quorate_cli_base::output::{on_terminal, stderr};
+use quorate_cli_base::text_format::plural;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
 use quorate_net::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
-use crate::api_client::{ApiClient, CliRequest};
-use crate::output::{on_terminal, stderr};
 use crate::status;
-use crate::text_format::plural;
 
 /// The metrics that count the writes a node acknowledged to its clients.
 const WRITES_METRICS: [&str; 2] = [

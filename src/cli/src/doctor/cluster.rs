@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use quorate_base::slot::SLOTS;
+use quorate_cli_base::text_format::format_bytes;
 use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
 use super::{Finding, problems_or_passed};
 use crate::capacity::node_memory;
-use crate::text_format::format_bytes;
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;

@@ -1,16 +1,17 @@
 //! `quorate doctor --data-dir`: checks a machine's data directory, disk and resource limits.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_cli_base::text_format::format_bytes;
 use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
 use quorate_node::limits::DISK_RESERVE_SEGMENTS;
 use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
-use crate::text_format::format_bytes;
 
 const SYNCS: usize = 20;
 const SYNC_BYTES: usize = 4 << 10;

@@ -9,13 +9,13 @@ mod host_checks;
 
 use std::path::PathBuf;
 
+use quorate_cli_base::api_client::{CliRequest, UNREACHABLE};
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output::Format;
 use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
-use crate::api_client::{CliRequest, UNREACHABLE};
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure};
-use crate::output::Format;
 use crate::status;
 
 #[derive(Debug, clap::Args)]

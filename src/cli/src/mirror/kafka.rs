@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_cli_base::api_client::read_failed;
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output::warn;
 use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
 use quorate_util::clock;
 use rskafka::chrono::DateTime;
@@ -21,9 +24,6 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use super::SHOWN_KEY_BYTES;
-use crate::api_client::read_failed;
-use crate::error::{Exit, Failure};
-use crate::output::warn;
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor.

@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
+use quorate_cli_base::api_client::read_failed;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::output::{notice, warn};
+use quorate_cli_base::text_format::plural;
 use quorate_client::{Mirror, MirrorStats, parse_endpoint};
 use quorate_common::metrics::Scrape;
 use quorate_util::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
-
-use crate::api_client::read_failed;
-use crate::command_context::ApiSession;
-use crate::error::{Failure, NAMESPACE_DEFAULT};
-use crate::output::{notice, warn};
-use crate::text_format::plural;
 
 #[cfg(feature = "kafka")]
 mod kafka;

@@ -10,6 +10,9 @@ mod poison_removal;
 use std::path::PathBuf;
 
 use quorate_base::GroupId;
+use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::output::{Output, confirm_unless};
+use quorate_cli_base::text_format::Table;
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::force_new_cluster::Survivor;
 use quorate_cluster::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
@@ -17,10 +20,6 @@ use quorate_util::clock::wall_ms;
 use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;
-
-use crate::error::{Exit, Failure, quote};
-use crate::output::{Output, confirm_unless};
-use crate::text_format::Table;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RepairArgs {

@@ -1,14 +1,14 @@
 //! Finds and removes a command or a key that stops every replica. The procedure is in `docs/operations/runbook.md`.
 
 use quorate_base::GroupId;
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_state::command::Command;
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;
 
 use super::{RepairArgs, failed};
-use crate::error::Failure;
-use crate::output::{Output, confirm_unless};
 
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output;
 use quorate_common::config::settings::{LogFormat, Settings};
 use quorate_common::trace::log_filter;
 use tokio::runtime::Handle;
@@ -12,10 +14,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
 use super::log_writer::LogWriter;
+
 #[cfg(feature = "otlp")]
 pub(super) use super::otlp::Exporter as SpanExporter;
-use crate::error::Failure;
-use crate::output;
 
 const OPENRAFT: &str = "openraft";
 

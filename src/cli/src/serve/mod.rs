@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::signals::Signals;
 use quorate_cluster::Starting;
 use quorate_cluster::recovery::lost_wal::LostLog;
 use quorate_common::config::Config;
@@ -30,10 +32,8 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use crate::config::Sources;
-use crate::error::{Exit, Failure, quote};
 use crate::limits::{BLOCKED_WORK_TIMEOUT, STARTUP_HOLD_MAX, TLS_FILES_INTERVAL};
 use crate::process_setup;
-use crate::process_setup::Signals;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {

@@ -17,6 +17,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as 
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use quorate_base::blocking;
+use quorate_cli_base::error::Failure;
 use quorate_common::trace::TARGET;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -24,7 +25,6 @@ use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::logging::Sink;
-use crate::error::Failure;
 use crate::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
 
 const PATH: &str = "/v1/traces";

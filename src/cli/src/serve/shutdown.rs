@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quorate_cli_base::error::Exit;
+use quorate_cli_base::signals::Signals;
 use quorate_cluster::ClusterNode;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -15,9 +17,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
 use super::resp_listeners::RespServing;
-use crate::error::Exit;
 use crate::limits::{NODE_STOP_RESERVE, ROLE_TRANSFER_TIMEOUT};
-use crate::process_setup::Signals;
 
 /// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

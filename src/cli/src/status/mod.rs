@@ -3,13 +3,12 @@
 mod watch;
 
 use quorate_base::slot::SLOTS;
+use quorate_cli_base::api_client::CliRequest;
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output::warn;
+use quorate_cli_base::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
-
-use crate::api_client::CliRequest;
-use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure};
-use crate::output::warn;
-use crate::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;

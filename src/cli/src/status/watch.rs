@@ -4,12 +4,12 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use quorate_cli_base::command_context::ApiSession;
+use quorate_cli_base::error::Failure;
+use quorate_cli_base::output::Format;
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 use super::{render, request};
-use crate::command_context::ApiSession;
-use crate::error::Failure;
-use crate::output::Format;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The terminal codes that move the cursor to the top left corner and clear the screen.

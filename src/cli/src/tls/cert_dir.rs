@@ -6,10 +6,10 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use quorate_cli_base::error::{Exit, Failure};
 use quorate_net::tls::ca::{CertificateAuthority, Issued};
 
 use super::failed;
-use crate::error::{Exit, Failure};
 
 const CA_FILE_STEM: &str = "ca";
 const PUBLIC: u32 = 0o644;

@@ -1,5 +1,6 @@
 //! `quorate tls init`, `issue` and `renew`: create a CA, and issue and renew certificates with it.
 
+use quorate_cli_base::error::{Failure, quote};
 use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
 use quorate_net::tls::certificate::{Certificate, date};
 use quorate_util::random;
@@ -7,7 +8,6 @@ use serde_json::{Value, json};
 
 use super::cert_dir::{TlsDir, read};
 use super::{CA_DAYS, InitArgs, IssueArgs, RenewArgs, failed, for_days, hosts};
-use crate::error::{Failure, quote};
 
 const CA_NAME: &str = "Quorate development CA";
 const CLIENT: &str = "client";

@@ -11,11 +11,10 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output::Output;
 use quorate_net::tls::ca::Validity;
 use quorate_util::clock::wall_ms;
-
-use crate::error::{Exit, Failure};
-use crate::output::Output;
 
 const DAYS: u32 = 365;
 const CA_DAYS: u32 = 3650;

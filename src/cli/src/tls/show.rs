@@ -1,13 +1,13 @@
 //! `quorate tls show`: prints what certificates contain.
 
+use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::output::Format;
 use quorate_net::tls::certificate::{Certificate, date};
 use quorate_util::clock::wall_ms;
 use serde_json::json;
 
 use super::ShowArgs;
 use super::cert_dir::read;
-use crate::error::{Exit, Failure};
-use crate::output::Format;
 
 pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     let mut all = Vec::new();

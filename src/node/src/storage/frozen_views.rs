@@ -28,8 +28,14 @@ use crate::limits::{
 /// The data of a view.
 pub enum Frozen {
     /// One version of a key's value.
-    /// The value that a key had at one version.
-    Value { key: Key, version: u64, value: Value },
+    Value {
+        /// The key.
+        key: Key,
+        /// The version of the key when the view was taken.
+        version: u64,
+        /// Its value at that version.
+        value: Value,
+    },
     /// A whole group.
     Map(Box<TtlMap>),
 }

@@ -1,0 +1,267 @@
+//! The CLI's HTTP client: wraps the client library, and converts its errors to failures with a suggested next
+//! step.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use hyper::header::{HeaderName, HeaderValue};
+use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails};
+use quorate_net::tls::Dialer;
+use quorate_util::outcome::Outcome;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Exit, Failure, KeyName, Subject, failure_of};
+
+/// The title of the failure when no endpoint accepted a connection.
+pub const UNREACHABLE: &str = "No node could be reached";
+
+/// An HTTP request and its subject, such as a key, which selects the hint shown on failure.
+#[derive(Debug, Clone)]
+pub struct CliRequest {
+    request: ApiRequest,
+    is_write: bool,
+    about: Subject,
+}
+
+impl CliRequest {
+    /// Creates a request without a body. `path` is percent-encoded and begins with `/`.
+    pub fn new(method: Method, path: impl Into<String>, about: Subject) -> Self {
+        let is_write = method != Method::GET && method != Method::HEAD;
+        Self { request: ApiRequest::new(method, path), is_write, about }
+    }
+
+    /// Creates a request for one key. `query` is empty or begins with `?`.
+    pub fn for_key(method: Method, name: KeyName, query: &str) -> Self {
+        let is_write = method != Method::GET && method != Method::HEAD;
+        let request = ApiRequest::for_key(method, &name.ns, name.key.as_bytes(), query);
+        Self { request, is_write, about: Subject::Key(name) }
+    }
+
+    /// Creates a `GET` request about the cluster as a whole.
+    pub fn get(path: &str) -> Self {
+        Self::new(Method::GET, path, Subject::Cluster)
+    }
+
+    /// Adds a header.
+    pub fn header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
+        self.request = self.request.header(name, value);
+        self
+    }
+
+    /// Makes the request conditional on the key having this version.
+    pub fn if_version(mut self, version: u64) -> Self {
+        self.request = self.request.if_version(version);
+        self
+    }
+
+    /// Sets a JSON body.
+    pub fn json(mut self, body: &impl fmt::Display) -> Self {
+        self.request = self.request.json(body);
+        self
+    }
+
+    /// Replaces the client's timeout for this request.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.request = self.request.timeout(timeout);
+        self
+    }
+}
+
+/// A successful response.
+#[derive(Debug)]
+pub struct CliResponse {
+    /// The body of the response.
+    pub body: Bytes,
+}
+
+impl CliResponse {
+    /// Parses the body as JSON.
+    pub fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        serde_json::from_slice(&self.body).map_err(Failure::invalid_response)
+    }
+
+    /// Returns the JSON array in the response: either the whole body or its field `name`.
+    pub fn rows<T: DeserializeOwned>(&self, name: &str) -> Result<Vec<T>, Failure> {
+        let mut body: serde_json::Value = self.read()?;
+        let rows = if body.is_array() { body } else { body[name].take() };
+        serde_json::from_value(rows).map_err(Failure::invalid_response)
+    }
+}
+
+/// Sends requests to the first endpoint that accepts them.
+#[derive(Debug)]
+pub struct ApiClient {
+    client: Client,
+    peers: Arc<HttpPeers>,
+    timeout: Duration,
+    token: Option<HeaderValue>,
+    tls: Option<Dialer>,
+}
+
+impl ApiClient {
+    /// Creates a client for these endpoints: `http://HOST:PORT`, or `https://HOST:PORT`, which needs `tls`.
+    pub fn new(endpoints: Vec<String>, timeout: Duration, tls: Option<Dialer>) -> Self {
+        let peers = Arc::new(HttpPeers::new(tls.as_ref().map(Dialer::config)));
+        let client = Client::from_parts(Arc::new(endpoints), peers.clone()).timeout(timeout);
+        Self { client, peers, timeout, token: None, tls }
+    }
+
+    /// Sets the token: the value of `Authorization`, marked as sensitive.
+    pub(crate) fn with_token(self, token: Option<HeaderValue>) -> Self {
+        Self { client: self.client.token(token.clone()), token, ..self }
+    }
+
+    /// Returns a client with the same settings that contacts only this endpoint.
+    pub fn for_endpoint(&self, endpoint: String) -> Self {
+        let (peers, token, tls) = (self.peers.clone(), self.token.clone(), self.tls.clone());
+        Self { client: self.inner_at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
+    }
+
+    /// Returns the underlying client, whose errors are not yet converted to failures.
+    pub fn inner(&self) -> Client {
+        self.client.clone()
+    }
+
+    /// Returns the TLS settings, if there are any.
+    pub fn tls(&self) -> Option<Dialer> {
+        self.tls.clone()
+    }
+
+    /// Like [`Self::inner`], for other endpoints.
+    pub fn inner_at(&self, endpoints: Vec<String>) -> Client {
+        Client::from_parts(Arc::new(endpoints), self.peers.clone())
+            .timeout(self.timeout)
+            .token(self.token.clone())
+    }
+
+    /// Sends a request.
+    ///
+    /// # Errors
+    /// Returns the last endpoint's refusal, or the reason why none could be reached.
+    pub async fn call(&self, request: CliRequest) -> Result<CliResponse, Failure> {
+        let CliRequest { request, is_write, about } = request;
+        let response = self.client.call(&request).await.map_err(|error| failure(error, is_write, &about))?;
+        Ok(CliResponse { body: response.body })
+    }
+}
+
+/// Converts the error of a request that changes nothing.
+pub fn read_failed(error: ClientError) -> Failure {
+    failure(error, false, &Subject::Cluster)
+}
+
+/// Converts the error of a write, whose outcome may be unknown.
+pub fn write_failed(error: ClientError) -> Failure {
+    failure(error, true, &Subject::Cluster)
+}
+
+fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
+    let failure = classify(error, is_write, about);
+    // A problem type proves that the endpoint is right, and its detail may quote anything.
+    match endpoint_mistake(&failure.message()).filter(|_| failure.code.is_none()) {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
+}
+
+/// Recognises a wrong scheme, port or CA by the error's text, which is all that the client library keeps.
+fn endpoint_mistake(message: &str) -> Option<&'static str> {
+    const HINTS: [(&str, &str); 4] = [
+        ("InvalidContentType", "this port does not use TLS: use http:// in --endpoint"),
+        ("this port speaks TLS", "this port uses TLS: use https:// in --endpoint, and pass --ca-file"),
+        (
+            "invalid HTTP version",
+            "this is not the node's HTTP port (7070 by default); it may be a Redis port",
+        ),
+        ("UnknownIssuer", "pass the CA that signed the node's certificate with --ca-file"),
+    ];
+    HINTS.into_iter().find(|(symptom, _)| message.contains(symptom)).map(|(_, hint)| hint)
+}
+
+fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
+    let detail = error.to_string();
+    match error {
+        ClientError::Rejected(problem) => failure_of(*problem, is_write, about),
+        ClientError::Invalid(detail) => Failure::usage("Bad request", detail),
+        ClientError::NoResponse { is_write: true, .. } => {
+            let (title, outcome) = ("The response was lost".to_owned(), Some(Outcome::Unknown));
+            failure_of(
+                ProblemDetails { status: 504, title, detail, outcome, ..ProblemDetails::default() },
+                true,
+                about,
+            )
+        }
+        ClientError::NoResponse { .. } => {
+            Failure::new(Exit::Unavailable, "No response", detail).suggest_command("status")
+        }
+        ClientError::Unreachable { .. } => {
+            let hint = match detail.contains("certificate") {
+                true => {
+                    "--ca-file must name the CA that signed the node's certificate, and that certificate must be valid for the endpoint's host"
+                }
+                false => {
+                    "start a node with `quorate serve`, or pass the HTTP address of a running node with --endpoint"
+                }
+            };
+            Failure::new(Exit::Unavailable, UNREACHABLE, detail).hint(hint)
+        }
+    }
+}
+
+/// The TLS flags of every command that connects to a cluster.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct TlsFlags {
+    /// CA certificates (PEM) that verify https:// endpoints
+    #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CA_FILE")]
+    ca_file: Option<PathBuf>,
+    /// Client certificate (PEM), for nodes that require one
+    #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CERT_FILE", requires = "key_file")]
+    cert_file: Option<PathBuf>,
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", global = true, env = "QUORATE_KEY_FILE", requires = "cert_file")]
+    key_file: Option<PathBuf>,
+}
+
+impl TlsFlags {
+    /// Returns flags that trust the certificate authority in this file.
+    pub fn trusting(ca_file: PathBuf) -> Self {
+        Self { ca_file: Some(ca_file), ..Self::default() }
+    }
+
+    /// Returns the TLS dialer for these flags, or `None` if no CA is configured, which disables TLS.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or used.
+    pub fn dialer(&self) -> Result<Option<Dialer>, Failure> {
+        let Some(ca) = &self.ca_file else { return Ok(None) };
+        let own = self.cert_file.as_deref().zip(self.key_file.as_deref());
+        Dialer::from_files(ca, own).map(Some).map_err(unusable_tls_files)
+    }
+}
+
+/// Returns the failure for certificates or keys that cannot be loaded.
+pub fn unusable_tls_files(error: impl ToString) -> Failure {
+    Failure::usage("The TLS files cannot be used", error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_scheme_port_and_ca_get_their_own_hints() {
+        for (message, remedy) in [
+            ("received corrupt message of type InvalidContentType", "http://"),
+            ("HTTP status 400: this port speaks TLS: use https://", "https://"),
+            ("invalid HTTP version parsed", "HTTP port"),
+            ("invalid peer certificate: UnknownIssuer", "--ca-file"),
+        ] {
+            assert!(endpoint_mistake(message).unwrap().contains(remedy), "{message}");
+        }
+        assert_eq!(endpoint_mistake("Connection refused"), None);
+    }
+}

@@ -1,0 +1,52 @@
+//! The limits and timeouts of imports, backups and restores.
+
+use std::time::Duration;
+
+/// Timeout for setting a backup schedule, which includes the test of its location on every node.
+pub(crate) const BACKUP_SCHEDULE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The number of keys that an import fetches from a running Redis in one pipeline.
+pub(crate) const IMPORT_FETCH_KEYS: usize = 500;
+
+/// Maximum number of invalid, conflicting or differing keys that an import prints. The others are only
+/// counted.
+pub(crate) const IMPORT_REPORTED_KEYS_MAX: usize = 20;
+
+/// How long an import waits for more of the replication stream when it knows that it is behind.
+pub(crate) const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of catch-up rounds before an import's cut-over stops writes at the source anyway.
+pub(crate) const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
+
+/// The number of keys of each namespace whose values a cut-over compares.
+pub(crate) const IMPORT_SAMPLE_KEYS: usize = 1000;
+
+/// The largest difference between two TTLs that a cut-over accepts.
+pub(crate) const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// How often a cut-over compares a differing key again before it fails.
+pub(crate) const IMPORT_RECHECKS_MAX: usize = 2;
+
+/// The delay before a cut-over compares a differing key again.
+pub(crate) const IMPORT_RECHECK_DELAY: Duration = Duration::from_millis(200);
+
+/// The largest value that a cut-over compares, in bytes. Of a larger one, it compares only the type and the TTL.
+pub(crate) const IMPORT_COMPARED_BYTES_MAX: usize = 8 << 20;
+
+/// An import waits until a value of more bytes than this is stored before it reads the next one, to limit its memory.
+pub(crate) const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
+
+/// How many times an import starts to send a large value. A slot migration makes it start again.
+pub(crate) const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
+
+/// The number of keys that an exact restore reads in one request, to find out whether they are locks.
+pub(crate) const RESTORE_LOCK_BATCH_KEYS: usize = 100;
+
+/// The largest chunk of an import's ledger, in bytes.
+pub(crate) const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
+
+/// Loading one chunk of a ledger takes about as long as loading this many key ids.
+pub(crate) const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
+
+/// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
+pub(crate) const IMPORT_LEDGER_SLACK: usize = 256 << 10;
