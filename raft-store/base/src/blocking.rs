@@ -5,16 +5,19 @@
 
 mod slices;
 
+use std::any::Any;
 use std::panic::resume_unwind;
 use std::sync::LazyLock;
 use std::thread;
 
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, spawn_blocking, yield_now};
+use tokio::task::{JoinError, JoinHandle, spawn_blocking, yield_now};
+
+use crate::limits::{BACKGROUND_FREES_MAX, COMPUTE_THREADS_MAX, COMPUTE_THREADS_MIN};
+use crate::task;
 
 pub use self::slices::{compute_sliced, count_steps};
-use crate::limits::{BACKGROUND_FREES_MAX, COMPUTE_THREADS_MAX, COMPUTE_THREADS_MIN};
 
 /// The number of cores in a simulated world, whatever the machine has.
 #[cfg(any(test, feature = "simulation"))]
@@ -43,15 +46,24 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
         yield_now().await;
         return Ok(done);
     }
-    spawn_blocking(work).await
+    let done = start(Box::new(move || Box::new(work()))).await?;
+    Ok(*done.downcast().expect("the work returns this type"))
+}
+
+/// All work has the same type here, so that tokio's task machinery is compiled only once.
+fn start(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
+    spawn_blocking(work)
 }
 
 /// Starts `work` without waiting for it. In a simulated world it is a task of its own.
 pub fn spawn(work: impl FnOnce() + Send + 'static) {
     if runs_inline() {
-        drop(tokio::spawn(async move { work() }));
+        drop(task::spawn(async move { work() }));
     } else {
-        drop(spawn_blocking(work));
+        drop(start(Box::new(move || {
+            work();
+            Box::new(())
+        })));
     }
 }
 

@@ -18,6 +18,7 @@
 
 pub mod integer;
 pub mod mutants;
+pub mod task;
 
 pub mod blocking;
 pub mod chunk_size;

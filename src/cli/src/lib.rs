@@ -46,6 +46,7 @@ mod watch;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use futures_util::FutureExt as _;
 use quorate_cli_base::command_context::{ApiSession, GlobalArgs};
 use quorate_cli_base::error::{Exit, Failure};
 use quorate_cli_base::output;
@@ -220,7 +221,8 @@ fn run_with_session<A>(
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(command)
+    // One type of future means one copy of the runtime's loop in the binary.
+    runtime.block_on(command.boxed_local())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, task};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
@@ -68,7 +68,7 @@ impl Operations {
     ) {
         let operations = self.clone();
         let operation = operation.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let result = operations.with_heartbeat(&operation, work).await;
             operations.finish(operation, result).await;
         });

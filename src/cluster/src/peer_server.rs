@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_base::codec::DecodeError;
+use quorate_base::task;
 use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use quorate_node::rpc;
 
@@ -57,7 +58,7 @@ fn respond_json<T: serde::Serialize>(
     responder: Responder,
     response: impl Future<Output = T> + Send + 'static,
 ) {
-    tokio::spawn(async move {
+    task::spawn(async move {
         let body = rpc::json(&response.await);
         responder.send(body);
     });

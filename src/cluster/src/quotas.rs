@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use quorate_base::task;
 use quorate_group::{FrequencyChunk, Group};
 use quorate_node::Node;
 use quorate_node::memory_shares::Shares;
@@ -76,7 +77,7 @@ impl Quotas {
         let admin = self.admin.clone();
         let group = group.clone();
         // Spawned because a metadata change cancels the current round, which must not lose the report.
-        tokio::spawn(async move {
+        task::spawn(async move {
             let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
             let is_delivered = match group.status().leader() {
                 Some(leader) => admin.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),

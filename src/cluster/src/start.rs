@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
-use quorate_base::blocking;
+use quorate_base::{blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
@@ -130,7 +130,7 @@ impl ControlPlane {
         let mut tasks = self.tasks.lock();
         let monitor = storage.transport.task_monitor();
         let mut run = |name, task: BoxFuture<'static, ()>| {
-            tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
+            tasks.push(task::spawn(monitor.essential(name, task)).abort_handle());
         };
         let failing = storage.clone();
         let admin = self.admin.clone();

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
@@ -84,18 +85,20 @@ impl Starting {
     ///
     /// # Errors
     /// If the node cannot start: see [`ClusterNode::start`].
-    pub async fn start(&self, config: Config, http: SocketAddr) -> anyhow::Result<ClusterNode> {
-        let security = match &self.security {
-            Some(security) => security.clone(),
-            None => Security::load(&config)?,
-        };
-        let client_memory = self.client_memory.clone();
-        let node = tokio::select! {
-            node = ClusterNode::start_reporting(config, http, security, client_memory, self.progress.clone()) => node?,
-            never = self.progress.report() => match never {},
-        };
-        self.progress.end();
-        Ok(self.node.get_or_init(|| node).clone())
+    pub fn start(&self, config: Config, http: SocketAddr) -> BoxFuture<'_, anyhow::Result<ClusterNode>> {
+        Box::pin(async move {
+            let security = match &self.security {
+                Some(security) => security.clone(),
+                None => Security::load(&config)?,
+            };
+            let client_memory = self.client_memory.clone();
+            let node = tokio::select! {
+                node = ClusterNode::start_reporting(config, http, security, client_memory, self.progress.clone()) => node?,
+                never = self.progress.report() => match never {},
+            };
+            self.progress.end();
+            Ok(self.node.get_or_init(|| node).clone())
+        })
     }
 
     /// Returns the accounting of client memory. It also covers connections that are accepted while the node starts.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::{GroupId, NodeId, mutant};
+use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_net::transport::{Connectivity, Transport};
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ pub async fn watch_leader_progress(transport: Transport, groups: impl Fn() -> Ve
         for group in groups() {
             monitor.check(&group, &connectivity).await;
             if let Some(transferee) = monitor.faster_voter(&group, &connectivity) {
-                tokio::spawn(transfer_to_faster_voter(group, transferee));
+                task::spawn(transfer_to_faster_voter(group, transferee));
             }
         }
     }

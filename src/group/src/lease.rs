@@ -44,7 +44,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_base::mutant;
+use quorate_base::{mutant, task};
 use quorate_util::clock::suspended_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
@@ -97,7 +97,7 @@ impl VoteHoldOff {
         }
         raft.runtime_config().elect(false);
         let (raft, progress, recovery) = (raft.clone(), progress.clone(), recovery.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Some(until) = self.until {
                 tokio::time::sleep_until(until).await;
             }

@@ -5,9 +5,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, blocking, mutant};
+use quorate_base::{GroupId, blocking, mutant, task};
 use raft_store::types::Vote;
 use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
@@ -42,25 +43,30 @@ impl Group {
     ///
     /// The error is a [`NeedsSnapshot`] if the log and the vote are intact, but the snapshot is missing,
     /// corrupt or invalid.
-    pub async fn open(
+    ///
+    /// The future is boxed, because an `async fn` and all that it awaits, here most of openraft, would be compiled again
+    /// in each crate that awaits it.
+    pub fn open(
         id: GroupId,
         deps: &GroupDeps,
         floor: Option<LogFloor>,
         closed_since: Instant,
-    ) -> anyhow::Result<Arc<Self>> {
-        let failed = match Self::try_open(id, deps, floor, closed_since).await {
-            Err(error) if !error.is::<NeedsSnapshot>() => error,
-            result => return result,
-        };
-        let set_aside = deps.snapshots.current(id).is_some();
-        let diagnosed = deps.clone();
-        match blocking::run(move || repair::diagnose(id, &diagnosed)).await?? {
-            Some(need) => Err(need.into()),
-            None if set_aside && deps.snapshots.current(id).is_none() => {
-                Self::try_open(id, deps, floor, closed_since).await
+    ) -> BoxFuture<'_, anyhow::Result<Arc<Self>>> {
+        Box::pin(async move {
+            let failed = match Self::try_open(id, deps, floor, closed_since).await {
+                Err(error) if !error.is::<NeedsSnapshot>() => error,
+                result => return result,
+            };
+            let set_aside = deps.snapshots.current(id).is_some();
+            let diagnosed = deps.clone();
+            match blocking::run(move || repair::diagnose(id, &diagnosed)).await?? {
+                Some(need) => Err(need.into()),
+                None if set_aside && deps.snapshots.current(id).is_none() => {
+                    Self::try_open(id, deps, floor, closed_since).await
+                }
+                None => Err(failed),
             }
-            None => Err(failed),
-        }
+        })
     }
 
     async fn try_open(
@@ -137,11 +143,11 @@ impl Group {
             response_timeout: Duration::from_millis(deps.raft.election_timeout_min),
         };
         let monitor = deps.transport.task_monitor();
-        let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
+        let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
         let batcher = Batcher::spawn(leadership.clone(), deps.group_commit.clone());
         let tick = ticker::tick(leadership.clone(), batcher.clone());
-        let mut tasks = vec![tokio::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
+        let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
         let status = Arc::new(Status {
             id,
             node: deps.node,
@@ -156,11 +162,11 @@ impl Group {
         let reads = Arc::new(Reads::new(status.clone(), batcher.clone(), latches.clone(), leader_lease));
         if !keys_to_remove.is_empty() {
             let remove = remove_keys(leadership.clone(), batcher.clone(), keys_to_remove);
-            tasks.push(tokio::spawn(remove).abort_handle());
+            tasks.push(task::spawn(remove).abort_handle());
         }
         if leadership.recovery.is_in_progress() {
             let recover = election.clone().recover(deps.log.clone());
-            tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
+            tasks.push(task::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
         }
         let group = Self {
             id,

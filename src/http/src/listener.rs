@@ -14,6 +14,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -145,31 +146,34 @@ pub async fn serve_with_grace_period(
     Ok(())
 }
 
-async fn handle_connection(
+/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that calls `serve`.
+fn handle_connection(
     stream: TcpStream,
     ticket: Arc<Ticket>,
     acceptor: ClientAcceptor,
     routes: Arc<ServedRoutes>,
     mut stopping: watch::Receiver<bool>,
-) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "cannot set TCP_NODELAY");
-    }
-    let addr = stream.peer_addr().ok();
-    let accepted = tokio::select! {
-        biased;
-        accepted = acceptor.accept(stream) => accepted,
-        () = stopped(&mut stopping) => None,
-    };
-    let Some(stream) = accepted else { return };
-    let account = routes.starting.client_memory().open_account();
-    tokio::select! {
-        biased;
-        () = account.evicted() => {
-            tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        () = account.scope(serve_connection(stream, ticket, addr, routes, account.clone(), stopping)) => {}
-    }
+        let addr = stream.peer_addr().ok();
+        let accepted = tokio::select! {
+            biased;
+            accepted = acceptor.accept(stream) => accepted,
+            () = stopped(&mut stopping) => None,
+        };
+        let Some(stream) = accepted else { return };
+        let account = routes.starting.client_memory().open_account();
+        tokio::select! {
+            biased;
+            () = account.evicted() => {
+                tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
+            }
+            () = account.scope(serve_connection(stream, ticket, addr, routes, account.clone(), stopping)) => {}
+        }
+    })
 }
 
 async fn serve_connection(

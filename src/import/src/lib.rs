@@ -31,6 +31,7 @@ use std::io;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
+use futures_util::future::LocalBoxFuture;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_base::output::Format;
@@ -95,16 +96,18 @@ struct Importer<'a> {
 }
 
 /// Runs `quorate import`.
-pub async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
-    let started = Instant::now();
-    let target = ImportTarget { client: session.client.inner() };
-    let checker = KeyChecker::new(target.clone(), args.skip_invalid);
-    let sender = KeySender::new(&session, args.replace, args.rate);
-    let mut importer = Importer { args: &args, target, checker, sender, format: session.output.format };
-    let result = importer.import(&session).await;
-    let (cut_over, mut counts) = importer.sender.finish(result).await?;
-    counts.skipped = importer.checker.invalid_keys();
-    print_result(&mut session, counts, args.dry_run, cut_over, started)
+pub fn run(mut session: ApiSession, args: ImportArgs) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(async move {
+        let started = Instant::now();
+        let target = ImportTarget { client: session.client.inner() };
+        let checker = KeyChecker::new(target.clone(), args.skip_invalid);
+        let sender = KeySender::new(&session, args.replace, args.rate);
+        let mut importer = Importer { args: &args, target, checker, sender, format: session.output.format };
+        let result = importer.import(&session).await;
+        let (cut_over, mut counts) = importer.sender.finish(result).await?;
+        counts.skipped = importer.checker.invalid_keys();
+        print_result(&mut session, counts, args.dry_run, cut_over, started)
+    })
 }
 
 pub(crate) fn print_restore_result(

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_base::{GroupId, task};
 use quorate_common::trace::RequestTrace;
 use quorate_group::{NeedsSnapshot, ReadIndexRequest, wire};
 use quorate_net::transport::{CallOrigin, Responder, Service};
@@ -41,7 +41,7 @@ impl Node {
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
-                tokio::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
+                task::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
@@ -51,7 +51,7 @@ impl Node {
             rpc::MIRROR_VIEW => {
                 let (view_id, start) = wire::decode(body, Decoder::value)?;
                 let requests = self.inner.requests.clone();
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let part = requests.start_transfer(view_id, start).await;
                     responder.send(rpc::put_forwarded(&part, |out, part| put_bytes(out, part)));
                 });
@@ -59,7 +59,7 @@ impl Node {
             rpc::BLOCKED_KEYS => {
                 let request = rpc::from_json(&body)?;
                 let node = self.clone();
-                tokio::spawn(async move {
+                task::spawn(async move {
                     node.blocked_keys().serve(request).await;
                     responder.send(Bytes::new());
                 });
@@ -105,7 +105,7 @@ impl Node {
 
     fn open_in_background(&self, group: GroupId) {
         let storage = self.inner.storage.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let unwanted = group >= quorate_base::limits::GROUPS_MAX || storage.cluster_id().is_none();
             if unwanted || storage.replicas.is_stopping() {
                 return;
@@ -125,7 +125,7 @@ impl Node {
             let outcome = requests.propose_local(group, batch, deadline_in(timeout_ms)).await;
             responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
         };
-        tokio::spawn(work.instrument(span));
+        task::spawn(work.instrument(span));
         Ok(())
     }
 
@@ -136,24 +136,24 @@ impl Node {
             let outcome = requests.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
             responder.send(requests.encode_for_peer(read, outcome).await);
         };
-        tokio::spawn(work.instrument(span));
+        task::spawn(work.instrument(span));
         Ok(())
     }
 
     /// Runs a forwarded script. An empty response makes the sender run the script itself.
     fn serve_script(&self, message: Bytes, responder: Responder) {
         let Some(redis) = self.resp_bridge().redis() else { return responder.send(Bytes::new()) };
-        tokio::spawn(async move { responder.send(redis.run_script(message).await) });
+        task::spawn(async move { responder.send(redis.run_script(message).await) });
     }
 
     fn serve_pubsub_query(&self, request: Bytes, responder: Responder) {
         let Some(redis) = self.resp_bridge().redis() else { return responder.send(Bytes::new()) };
-        tokio::spawn(async move { responder.send(redis.handle_query(request).await) });
+        task::spawn(async move { responder.send(redis.handle_query(request).await) });
     }
 
     fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {
         let requests = self.inner.requests.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let read_indexes = requests.serve_read_indexes(groups).await;
             responder.send(wire::encode(|out| put_value(out, &read_indexes)));
         });
@@ -166,7 +166,7 @@ fn spawn_in_order(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     // The caller may have exhausted its cooperative budget, which would suspend `work` before it has begun.
     if unconstrained(work.as_mut()).now_or_never().is_none() {
-        tokio::spawn(work);
+        task::spawn(work);
     }
 }
 

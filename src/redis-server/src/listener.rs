@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_net::admission::{Admission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_net::listener::{accept, close, finish, refuse};
@@ -109,33 +110,36 @@ fn reject(stream: &TcpStream, acceptor: &ClientAcceptor, shared: &RespShared) {
     }
 }
 
-async fn handshake_and_serve(
+/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that calls `serve`.
+fn handshake_and_serve(
     stream: TcpStream,
     ticket: Ticket,
     acceptor: ClientAcceptor,
     listener_kind: ListenerKind,
     shared: Arc<RespShared>,
     mut stopping: watch::Receiver<Option<Instant>>,
-) {
-    configure_socket(&stream);
-    let accepted = tokio::select! {
-        biased;
-        accepted = acceptor.accept(stream) => accepted,
-        // An error means that the listener is gone, so it has stopped too.
-        _ = stopping.wait_for(Option::is_some) => None,
-    };
-    let Some(stream) = accepted else { return };
-    shared.metrics.accepted.fetch_add(1, Relaxed);
-    shared.metrics.open.fetch_add(1, Relaxed);
-    let _open = OpenConnectionGuard(shared.clone());
-    tokio::select! {
-        biased;
-        () = shared.starting.hold_request() => {}
-        _ = stopping.wait_for(Option::is_some) => {}
-    }
-    if let Err(error) = connection::serve(stream, ticket, listener_kind, shared, stopping).await {
-        tracing::debug!(%error, "Redis connection closed with an error");
-    }
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        configure_socket(&stream);
+        let accepted = tokio::select! {
+            biased;
+            accepted = acceptor.accept(stream) => accepted,
+            // An error means that the listener is gone, so it has stopped too.
+            _ = stopping.wait_for(Option::is_some) => None,
+        };
+        let Some(stream) = accepted else { return };
+        shared.metrics.accepted.fetch_add(1, Relaxed);
+        shared.metrics.open.fetch_add(1, Relaxed);
+        let _open = OpenConnectionGuard(shared.clone());
+        tokio::select! {
+            biased;
+            () = shared.starting.hold_request() => {}
+            _ = stopping.wait_for(Option::is_some) => {}
+        }
+        if let Err(error) = connection::serve(stream, ticket, listener_kind, shared, stopping).await {
+            tracing::debug!(%error, "Redis connection closed with an error");
+        }
+    })
 }
 
 /// Counts a connection as open until this is dropped.

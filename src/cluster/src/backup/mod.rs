@@ -22,7 +22,7 @@ use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{LeadershipProof, ReadIndexError, wire};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
@@ -166,7 +166,7 @@ impl Backups {
                 .collect(),
         };
         let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
-        tokio::spawn(async move { checkpoint.read(&pages).await });
+        task::spawn(async move { checkpoint.read(&pages).await });
         let (writer, head) = (BackupWriter::default(), Some(json(&head)));
         Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
     }

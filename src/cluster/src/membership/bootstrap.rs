@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
-use quorate_base::{NodeId, blocking};
+use quorate_base::{NodeId, blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
@@ -284,7 +284,7 @@ impl Bootstrap {
         let tasks = others.map(|(node, record)| {
             let newer = known.as_ref().and_then(|peers| peers.get(node));
             let addr = newer.unwrap_or(&record.peer).clone();
-            tokio::spawn(self.clone().announce_bootstrap_to(*node, addr, plan.clone())).abort_handle()
+            task::spawn(self.clone().announce_bootstrap_to(*node, addr, plan.clone())).abort_handle()
         });
         self.tasks.lock().extend(tasks);
     }
@@ -316,7 +316,7 @@ impl Bootstrap {
             let voters = replicas.iter().copied().collect();
             let inner = self.clone();
             let begin = async move { inner.initialize_group(&replica, rank, voters).await };
-            self.tasks.lock().push(tokio::spawn(begin).abort_handle());
+            self.tasks.lock().push(task::spawn(begin).abort_handle());
         }
         Ok(())
     }

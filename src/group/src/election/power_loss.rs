@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_option};
+use quorate_base::{NodeId, task};
 use quorate_net::transport::{Lane, Responder};
 use quorate_wal::SharedLog;
 use raft_store::messages;
@@ -62,7 +62,7 @@ impl VoterReport {
 impl Election {
     pub(crate) fn handle_recovery_poll(&self, batcher: Batcher, leads: bool, responder: Responder) {
         let election = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let tick = timeout(RECOVERY_POLL_TIMEOUT / 2, batcher.propose(Batch::tick()));
             let has_synced = leads && matches!(tick.await, Ok(Ok(_)));
             let Ok(last) = election.last_log().await else { return };

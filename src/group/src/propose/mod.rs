@@ -20,8 +20,8 @@ use group_commit::GroupCommit;
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
-use quorate_base::NodeId;
 use quorate_base::codec::DecodeError;
+use quorate_base::{NodeId, task};
 use quorate_common::metrics::{Histogram, histogram};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
@@ -234,7 +234,7 @@ impl Batcher {
             #[cfg(feature = "mutants")]
             ahead: crate::mutants::Ahead::default(),
         };
-        tokio::spawn(worker.run());
+        task::spawn(worker.run());
         Self { async_writes, group_commit, queue, queued }
     }
 
@@ -400,7 +400,7 @@ impl BatchWorker {
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
         let commit_slot = self.group_commit.join(waiters.len());
         let outcome = self.submit(leader, entry).await;
-        tokio::spawn(async move {
+        task::spawn(async move {
             let outcome = outcome.await;
             drop((permit, commit_slot));
             send_results(outcome, waiters);

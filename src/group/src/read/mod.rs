@@ -24,7 +24,7 @@ use std::time::Duration;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{RaftState, ServerState};
-use quorate_base::{NodeId, mutant};
+use quorate_base::{NodeId, mutant, task};
 use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
 use quorate_util::clock::boot_ms;
@@ -262,7 +262,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         run_round: impl Fn() -> F + Send + 'static,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(READS_QUEUED_MAX);
-        tokio::spawn(run(waiting, run_round));
+        task::spawn(run(waiting, run_round));
         Self { queue }
     }
 

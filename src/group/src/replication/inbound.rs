@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
-use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::{NodeId, task};
 use quorate_net::transport::{Responder, Service};
 use raft_store::messages;
 use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig};
@@ -57,7 +57,7 @@ impl Inbound {
     ) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
         let raft = leadership.raft.clone();
-        tokio::spawn(apply_appends(leadership, queue));
+        task::spawn(apply_appends(leadership, queue));
         let last_append = pre_votes.last_append.clone();
         Self { raft, vote_hold_off, election, appends, last_append, pre_votes }
     }
@@ -145,7 +145,7 @@ impl Inbound {
         }
         let permit = if pre || is_transfer { None } else { self.election.bypass_lease(&mut request) };
         let majority_lost_entries = !pre && self.election.recovery.majority_lost_entries();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _permit = permit;
             let response = if pre { raft.pre_vote(request).await } else { raft.vote(request).await };
             match response {
@@ -157,7 +157,7 @@ impl Inbound {
 
     fn poll(&self, poll: Poll, responder: Responder) {
         let election = self.election.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             respond(responder, election.would_follow(&poll).await);
         });
     }
@@ -167,7 +167,7 @@ impl Inbound {
             return;
         }
         let raft = self.raft.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             match raft.handle_transfer_leader(request).await {
                 Ok(_) => responder.send(Bytes::new()),
                 Err(error) => tracing::debug!(%error, "leadership transfer failed"),

@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use openraft::storage::Snapshot;
 use quorate_base::codec::{DecodeError, Decoder, put_u32};
-use quorate_base::{GroupId, blocking};
+use quorate_base::{GroupId, blocking, task};
 use quorate_net::transport::{Responder, Service};
 use quorate_snapshots::{SnapshotStore, SnapshotWriter, StoredSnapshot};
 use raft_store::messages;
@@ -52,7 +52,7 @@ impl SnapshotReceiver {
     ) -> Self {
         let (queue, messages) = mpsc::channel(SNAPSHOT_MESSAGES_QUEUED_MAX);
         let worker = ReceiveWorker { group, store, to, kept_for, last_stream: 0, stream: None };
-        tokio::spawn(worker.run(messages));
+        task::spawn(worker.run(messages));
         Self { queue }
     }
 

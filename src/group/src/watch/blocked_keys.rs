@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quorate_base::key::Key;
+use quorate_base::task;
 use quorate_state::collection::CollectionKind;
 use quorate_state::command::Content;
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
@@ -234,7 +235,7 @@ impl Group {
             !blocked.has_keys.swap(true, Ordering::AcqRel)
         };
         if is_first {
-            tokio::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_blocked_keys()));
+            task::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_blocked_keys()));
         }
         // Elements may have arrived before this client registered.
         blocked.changed.notify_one();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::StreamExt;
+use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
@@ -142,28 +143,33 @@ pub struct LocationArg {
 }
 
 /// Runs `quorate backup`.
-pub async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
-    match command {
-        BackupCommand::Create { location, incremental } => {
-            create(session, &location.open()?, incremental).await
+pub fn run(session: ApiSession, command: BackupCommand) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(async move {
+        match command {
+            BackupCommand::Create { location, incremental } => {
+                create(session, &location.open()?, incremental).await
+            }
+            BackupCommand::List { location } => list(session, &location.open()?).await,
+            BackupCommand::Verify { location, selection } => {
+                verify(session, &location.open()?, selection).await
+            }
+            BackupCommand::Schedule { location, every, keep, full_every, off } => {
+                let ms = |time: Duration| time.as_millis() as u64;
+                let schedule =
+                    location.zip(every.zip(keep)).map(|(location, (every, keep))| BackupSchedule {
+                        location,
+                        every_ms: ms(every),
+                        full_every_ms: ms(full_every),
+                        keep_ms: ms(keep),
+                        ..BackupSchedule::default()
+                    });
+                schedule_backups(session, schedule, off).await
+            }
+            BackupCommand::Restore { location, selection, options } => {
+                restore(session, &location.open()?, selection, &options).await
+            }
         }
-        BackupCommand::List { location } => list(session, &location.open()?).await,
-        BackupCommand::Verify { location, selection } => verify(session, &location.open()?, selection).await,
-        BackupCommand::Schedule { location, every, keep, full_every, off } => {
-            let ms = |time: Duration| time.as_millis() as u64;
-            let schedule = location.zip(every.zip(keep)).map(|(location, (every, keep))| BackupSchedule {
-                location,
-                every_ms: ms(every),
-                full_every_ms: ms(full_every),
-                keep_ms: ms(keep),
-                ..BackupSchedule::default()
-            });
-            schedule_backups(session, schedule, off).await
-        }
-        BackupCommand::Restore { location, selection, options } => {
-            restore(session, &location.open()?, selection, &options).await
-        }
-    }
+    })
 }
 
 impl LocationArg {

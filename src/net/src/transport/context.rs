@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_base::NodeId;
 use quorate_common::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
@@ -82,6 +83,11 @@ impl TransportContext {
 
     /// Runs a task as [`Self::spawn`] does, on the runtime that drives the connections of `lane`.
     pub(super) fn spawn_for(&self, lane: Lane, task: impl Future<Output = ()> + Send + 'static) {
+        // One task type keeps the binary small.
+        self.spawn_boxed(lane, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, lane: Lane, task: BoxFuture<'static, ()>) {
         let runtime = match lane {
             Lane::Control | Lane::Bulk => &self.runtime,
             Lane::Liveness => self.liveness_runtime.get().unwrap_or(&self.runtime),

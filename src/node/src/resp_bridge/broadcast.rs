@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::{NodeId, mutant};
+use quorate_base::{NodeId, mutant, task};
 use quorate_group::wire;
 use quorate_net::transport::{Health, PeerState};
 use quorate_util::random;
@@ -194,7 +194,7 @@ impl Broadcasts {
         let is_skipped = mutant!(SkipSuspectedNode) && self.requests.is_unresponsive(peer);
         let response = (!is_skipped).then(|| outbox.push(body));
         if !std::mem::replace(&mut outbox.is_sending, true) {
-            tokio::spawn(self.clone().drain_outbox(peer));
+            task::spawn(self.clone().drain_outbox(peer));
         }
         drop(outboxes);
         async move {

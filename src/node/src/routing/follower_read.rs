@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use parking_lot::RwLock;
 use quorate_base::codec::{Decoder, put_value};
 use quorate_base::limits::GROUPS_MAX;
-use quorate_base::{GroupId, NodeId, mutant};
+use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace;
@@ -72,7 +72,7 @@ impl ReadIndexClient {
         }
         let begin = || {
             let (queue, reads) = mpsc::channel(READS_QUEUED_MAX);
-            tokio::spawn(run_rounds(self.transport.clone(), leader, reads));
+            task::spawn(run_rounds(self.transport.clone(), leader, reads));
             queue
         };
         self.queues.write().entry(leader).or_insert_with(begin).clone()

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, task};
 use quorate_common::trace;
 use quorate_common::trace::RequestTrace;
 use quorate_group::Batch;
@@ -75,7 +75,7 @@ impl Forwarder {
     fn queue_to(&self, node: NodeId) -> mpsc::Sender<ForwardedWrite> {
         let begin = || {
             let (queue, writes) = mpsc::channel(FORWARDED_QUEUED_MAX);
-            tokio::spawn(forward(self.transport.clone(), node, writes));
+            task::spawn(forward(self.transport.clone(), node, writes));
             queue
         };
         self.queues.lock().entry(node).or_insert_with(begin).clone()

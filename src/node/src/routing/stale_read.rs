@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_base::limits::GROUPS_MAX;
+use quorate_base::{GroupId, task};
 use quorate_group::{Group, GroupQuery, QueryResult};
 use quorate_util::clock::boot_ms;
 use tokio::time::timeout;
@@ -86,7 +86,7 @@ impl Requests {
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.reads().begin_refresh() {
             let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
             let within = self.with_round_trips(READ_ATTEMPT_MAX);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 refresh(&read_indexes, &replica, within).await;
                 replica.reads().end_refresh();
             });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, task};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
 use quorate_net::transport::{CallOrigin, Lane, Responder, Service};
@@ -123,7 +123,7 @@ impl Storage {
     ) -> Result<(), DecodeError> {
         let (group, at_least) = wire::decode(body, |input| Ok((input.u32()?, input.u64()?)))?;
         let storage = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let sent: Forwarded<u64> = match storage.replica(group) {
                 Ok(replica) => {
                     let sent = replica.snapshots().send(storage.replicas.deps(), from.node, at_least).await;

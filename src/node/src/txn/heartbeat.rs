@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_base::NodeId;
 use quorate_base::codec::put_value;
+use quorate_base::{NodeId, task};
 use quorate_group::wire;
 use quorate_net::transport::Lane;
 use quorate_state::command::TxnId;
@@ -48,7 +48,7 @@ impl Requests {
             self.metadata().map(|metadata| metadata.nodes.keys().copied().collect()).unwrap_or_default();
         let transport = self.storage.transport.clone();
         let body = wire::encode(|out| put_value(out, &id));
-        HeartbeatSender(tokio::spawn(async move {
+        HeartbeatSender(task::spawn(async move {
             loop {
                 let mut calls = Vec::with_capacity(nodes.len());
                 for &node in &nodes {

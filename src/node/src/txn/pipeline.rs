@@ -9,7 +9,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
+use quorate_base::{GroupId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_state::command::{Command, Reply, Txn};
@@ -110,7 +110,7 @@ impl Requests {
         let may_wait = left(deadline) >= PIPELINE_COMBINED_TIME_MIN && trace::current_trace().is_none();
         let mut queues = self.segments.0.lock();
         let queue = queues.entry(groups).or_insert_with_key(|groups| {
-            tokio::spawn(self.clone().run_rounds(groups.clone()));
+            task::spawn(self.clone().run_rounds(groups.clone()));
             Queue::default()
         });
         let fits = queue.commands.len() + commands.len() <= PIPELINE_COMBINED_COMMANDS_MAX
@@ -137,7 +137,7 @@ impl Requests {
             if is_alone {
                 dispatch_separately(queue.segments, queue.commands, round);
             } else {
-                tokio::spawn(self.clone().commit_combined(queue, round));
+                task::spawn(self.clone().commit_combined(queue, round));
             }
             // The next transaction would probably find locked keys, and the clients of this one need the time to send
             // their next segments. With a single client, waiting would only add latency.

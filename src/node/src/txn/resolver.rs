@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use quorate_base::{GroupId, mutant};
+use quorate_base::{GroupId, mutant, task};
 use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
@@ -90,7 +90,7 @@ impl Requests {
                     // A coordinator that is alive needs two proposals after the first prepare: another one, and the decision.
                     let age = self.with_round_trips(self.with_round_trips(age));
                     for group in self.storage.data_groups().filter(|group| group.leads()) {
-                        tokio::spawn(self.clone().resolve_overdue(group, age));
+                        task::spawn(self.clone().resolve_overdue(group, age));
                     }
                 }
                 Some(()) = in_flight.next() => {}

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 use quorate_base::key::Key;
-use quorate_base::{NodeId, mutant};
+use quorate_base::{NodeId, mutant, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
 use quorate_node::{Delegation, Latches, WriteOk};
@@ -270,7 +270,7 @@ fn commit_messages(
     let (delaying, delayed) = oneshot::channel();
     shared.delayed_messages.lock().insert(id, delayed);
     let shared = shared.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         if !await_release(&shared, id, delivered).await {
             disconnect(&shared, &channels);
         }

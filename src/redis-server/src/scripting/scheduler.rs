@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_base::key::Key;
+use quorate_base::task;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
@@ -180,7 +181,7 @@ impl ScriptScheduler {
         match first {
             None => {
                 let (scheduler, node) = (self.clone(), node.clone());
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let mut contention = Contention::None;
                     scheduler.execute_batch(&node, vec![queued], &mut contention).await;
                 });
@@ -237,7 +238,7 @@ impl ScriptScheduler {
         let runs_alone = !queued.job.watched.is_empty();
         let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
         match pushed {
-            Pushed::Started(first) => drop(tokio::spawn(self.clone().serve(node.clone(), key, first))),
+            Pushed::Started(first) => drop(task::spawn(self.clone().serve(node.clone(), key, first))),
             Pushed::Queued => {}
             Pushed::QueueFull => {
                 return Err(Value::Error(

@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_base::slot::slot_of;
+use quorate_base::{GroupId, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::client_memory::ClientMemory;
 use quorate_net::auth::Verb;
@@ -130,7 +130,7 @@ impl Tracker {
                 let watch =
                     WatchSpec { namespace, prefix, key, values, progress_every: TRACKING_CONFIRMED_EVERY };
                 let follow = self.clone().run_change_feed(node.watches().watch(watch, None));
-                tokio::spawn(node.task_monitor().essential("client tracking", follow));
+                task::spawn(node.task_monitor().essential("client tracking", follow));
             }
             // A client registered before the feed is confirmed would be disconnected immediately.
             let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at.elapsed() < TRACKING_WITHIN / 2);

@@ -1,0 +1,15 @@
+//! Spawns tasks without compiling tokio's task machinery for each of them.
+
+use std::pin::Pin;
+
+use tokio::task::JoinHandle;
+
+/// Like [`tokio::spawn`], at the cost of one more allocation. tokio compiles about 15 KB of code for each type of future
+/// that it spawns, and here all have the same type.
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    spawn_boxed(Box::pin(task))
+}
+
+fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
+    tokio::spawn(task)
+}
