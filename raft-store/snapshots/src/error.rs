@@ -1,6 +1,5 @@
 //! Errors from storing and reading snapshots.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::{fmt, io};
 
