@@ -115,6 +115,12 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let stored = self.read_vote().await?;
+        assert!(
+            stored.is_none_or(|stored| stored.leader_id <= vote.leader_id),
+            "invariant 19: a vote only increases, but group {} would go from {stored:?} to {vote}",
+            self.group
+        );
         let mut bytes = Vec::new();
         put_vote(&mut bytes, vote);
         self.log.save_vote(self.group, bytes.into()).await
@@ -153,6 +159,12 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = last_log_id.map_or(0, |id| id.index + 1);
+        let committed = self.log.committed(self.group)?;
+        assert!(
+            committed.is_none_or(|committed| committed.index < from),
+            "invariant 43: committed entries are never overwritten, but group {} would lose those from index {from}",
+            self.group
+        );
         self.log.truncate(self.group, from).await
     }
 

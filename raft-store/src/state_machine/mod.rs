@@ -273,6 +273,7 @@ impl GroupStateMachine {
 
     /// Nothing is applied meanwhile: openraft does both from one task, which `&mut self` ensures.
     fn builder(&mut self, forced: bool) -> GroupSnapshotBuilder {
+        debug_validate(&self.map.read());
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
         let (frozen, meta) = (self.map.read().freeze(), stored_meta(&meta, &self.leaderships));
@@ -294,6 +295,7 @@ impl GroupStateMachine {
     /// Replaces the whole state at once. Returns the old map, which the caller frees.
     fn replace(&mut self, map: TtlMap, (meta, leaderships): (SnapshotMeta, Leaderships)) -> TtlMap {
         (self.membership, self.leaderships) = (meta.last_membership, leaderships);
+        debug_validate(&map);
         let mut current = self.map.write();
         let old = std::mem::replace(&mut *current, map);
         self.observer.restored(&current);
@@ -384,6 +386,14 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         }
         let (group, snapshots) = (self.group, self.snapshots.clone());
         snapshots.current(group).map(to_group_snapshot).transpose()
+    }
+}
+
+/// Checks the indexes and counters of a map against its entries, unless there are so many that it would stall the replica.
+fn debug_validate(map: &TtlMap) {
+    const KEYS_MAX: u64 = 1000;
+    if cfg!(debug_assertions) && map.stats().keys <= KEYS_MAX {
+        debug_assert_eq!(map.validate(), Ok(()), "invariant 5: the map depends only on the log");
     }
 }
 

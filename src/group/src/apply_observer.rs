@@ -35,6 +35,8 @@ pub(crate) struct AppliedState {
     pub(crate) blocked_keys: BlockedKeys,
     /// The first entry of this node's latest leadership.
     own_first_entry: Mutex<Option<LogId>>,
+    /// The index of the entry after the last applied one, or 0 if that is unknown.
+    next_index: AtomicU64,
     deadline: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
@@ -59,6 +61,7 @@ impl AppliedState {
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeys::default(),
             own_first_entry: Mutex::new(None),
+            next_index: AtomicU64::new(0),
             deadline: AtomicU64::new(NO_DEADLINE),
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
@@ -111,6 +114,7 @@ impl AppliedState {
 
 impl ApplyObserver for AppliedState {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
+        self.next_index.store(log_id.index + 1, Ordering::Relaxed);
         self.clock.observe_entry(&log_id.leader_id, map.time_ms());
         if log_id.leader_id.node_id == self.node && self.first_index_of(log_id.leader_id).is_none() {
             *self.own_first_entry.lock() = Some(*log_id);
@@ -136,6 +140,12 @@ impl ApplyObserver for AppliedState {
     }
 
     fn on_changes(&self, log_id: &LogId, version: u64, changes: Vec<ChangeRecord>) {
+        let next_index = self.next_index.load(Ordering::Relaxed);
+        assert!(
+            next_index == 0 || next_index == log_id.index,
+            "invariant 5: every entry is applied, but group {} skipped from index {next_index} to {log_id}",
+            self.group
+        );
         if self.counts_accesses(log_id) {
             let now_s = self.key_stats.now_s();
             for change in &changes {
@@ -165,6 +175,7 @@ impl ApplyObserver for AppliedState {
     }
 
     fn restored(&self, map: &TtlMap) {
+        self.next_index.store(0, Ordering::Relaxed);
         self.version.store(map.version(), Ordering::Release);
         self.record_snapshot(map.version());
         self.evictor.check_quotas(map);

@@ -143,6 +143,7 @@ impl Node {
             return vec![Err(error); writes.len()];
         }
         let results = self.inner.requests.write_many(writes, weakest, deadline).await;
+        assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
         self.inner.requests.operations.written(writes, &results);
         results
     }
@@ -168,6 +169,7 @@ impl Node {
             return vec![Err(error); writes.len()];
         }
         let results = self.inner.requests.write_pipeline(writes, weakest, deadline).await;
+        assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
         self.inner.requests.operations.written(writes, &results);
         results
     }
@@ -225,6 +227,7 @@ impl Node {
     }
 
     fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
+        assert_eq!(found.len(), reads.len(), "invariant 39: each read gets its own result");
         self.inner.requests.lookups.count(&found);
         self.inner.requests.operations.read(reads, &found);
         found

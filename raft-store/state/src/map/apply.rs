@@ -282,8 +282,13 @@ impl TtlMap {
     pub(crate) fn write(&mut self, at: KeyLocation<'_>, change: Change<'_>) -> Result<Written, Rejection> {
         let Change { content, value, deadline, created, created_ms, modified_ms, is_lock } = change;
         debug_assert!(
-            used_slots(self.keyspace.owned(), &self.txns, &self.incoming).contains(at.slot),
-            "a command was not admitted"
+            used_slots(self.keyspace.owned(), &self.txns, &self.incoming).contains(at.slot)
+                || mutant!(ServeUnownedSlot),
+            "invariant 8: a command writes only to the slots of its group"
+        );
+        debug_assert!(
+            self.txns.key_lock(at).is_none(),
+            "invariant 30: no command writes a key that a transaction has locked"
         );
         content.check()?;
         let len = content.uncompressed_len(value.as_bytes()).map_err(|_| Rejection::WrongContent)?;

@@ -255,6 +255,7 @@ impl Keyspace {
     }
 
     pub(crate) fn skip_to_version(&mut self, version: u64) {
+        assert!(version >= self.header.version, "invariant 7: a version is never used twice");
         self.header.version = version;
     }
 

@@ -1,5 +1,5 @@
-//! Checks all invariants of a map between two log entries. It visits every entry, so only tests call it,
-//! after each step.
+//! Checks all invariants of a map between two log entries. It visits every entry, so only tests and debug
+//! assertions call it.
 
 use quorate_base::slot::{Slot, slot_of};
 

@@ -413,6 +413,10 @@ impl BatchWorker {
         leader: LeaderId,
         entry: CommandBatch,
     ) -> impl Future<Output = ProposeResult> + Send + use<> {
+        assert!(
+            self.leadership.applied.clock.leads(&leader),
+            "invariant 10: a leader timestamps entries only after it has applied those of earlier terms"
+        );
         let (responder, outcome) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
         let sent = self.leadership.raft.write(entry).with_leader(leader).responder(responder).await;
         async move {
@@ -507,6 +511,7 @@ pub(crate) fn send_results(outcome: ProposeResult, waiters: Waiters) {
             for Waiter { count, queued, span, ticket, reply } in waiters {
                 ticket.applied();
                 let own = Replies { time_ms, replies: replies.by_ref().take(count).collect() };
+                assert_eq!(own.replies.len(), count, "invariant 11: each command gets its own reply");
                 if !span.is_none() {
                     span.in_scope(|| tracing::debug!(target: TARGET, time_ms, "apply"));
                 }

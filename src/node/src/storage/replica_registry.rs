@@ -70,7 +70,8 @@ impl Replicas {
 
     fn insert(&self, group: Arc<Group>) {
         let mut groups = BTreeMap::clone(&self.groups.load_full());
-        groups.insert(group.id(), group);
+        let replaced = groups.insert(group.id(), group);
+        assert!(replaced.is_none(), "invariant 14: a node has at most one open replica of a group");
         self.groups.store(Arc::new(groups));
     }
 
