@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_harness::short_or_full;
 use quorate_sim::plan::Plan;
 use quorate_sim::profiles::Profile;
 use quorate_sim::seed::Seed;
@@ -28,25 +29,29 @@ fn sweep(seeds: std::ops::Range<u64>, keep: &Path) -> Sweep {
 fn the_same_seed_gives_the_same_trace() {
     let dir = tempfile::tempdir().unwrap();
     let trace = |seed| run_in_subprocess(&binary_path(), seed, &options(), dir.path()).unwrap().trace_hash;
-    for seed in 1..=2 {
-        assert_eq!(trace(seed), trace(seed), "seed {seed}");
+    let mut hashes = Vec::new();
+    for seed in 1..=short_or_full(1, 2) {
+        hashes.push(trace(seed));
+        assert_eq!(hashes.last(), Some(&trace(seed)), "seed {seed}");
     }
-    assert_ne!(trace(1), trace(2));
+    assert_ne!(hashes[0], hashes.get(1).copied().unwrap_or_else(|| trace(2)));
 }
 
 #[test]
 fn short_seed_sweep_finds_no_violation() {
     let mut output = Vec::new();
-    let summary = sweep(100..110, &std::env::temp_dir()).run(&mut output).unwrap();
+    let count = short_or_full(3, 10);
+    let summary = sweep(100..100 + count, &std::env::temp_dir()).run(&mut output).unwrap();
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
-    assert_eq!(summary.seeds, 10);
+    assert_eq!(summary.seeds, count);
 }
 
 #[test]
 fn cross_group_transactions_are_strictly_serialisable() {
     let mut output = Vec::new();
     let options = Options { profile: Profile::Transactions, ..options() };
-    let summary = Sweep { options, ..sweep(0..4, &std::env::temp_dir()) }.run(&mut output).unwrap();
+    let summary =
+        Sweep { options, ..sweep(0..short_or_full(2, 4), &std::env::temp_dir()) }.run(&mut output).unwrap();
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
@@ -91,7 +96,9 @@ fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
     for profile in [Profile::Failover, Profile::Retries] {
         let mut output = Vec::new();
         let options = Options { profile, ..options() };
-        let summary = Sweep { options, ..sweep(0..3, &std::env::temp_dir()) }.run(&mut output).unwrap();
+        let summary = Sweep { options, ..sweep(0..short_or_full(1, 3), &std::env::temp_dir()) }
+            .run(&mut output)
+            .unwrap();
         assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
         across_leader_change += summary.failover.across_leader_change;
     }
@@ -112,7 +119,9 @@ fn outages_count_towards_ttls() {
 fn semi_sync_and_async_lose_no_more_than_documented() {
     for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
         let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });
-        let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut output).unwrap();
+        let summary = Sweep { options, ..sweep(0..short_or_full(1, 2), &std::env::temp_dir()) }
+            .run(&mut output)
+            .unwrap();
         assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
     }
 }

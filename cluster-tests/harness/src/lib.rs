@@ -38,3 +38,8 @@ pub mod scenario;
 pub mod seed;
 pub mod wait;
 pub mod workload;
+
+/// Returns `full` if the environment variable `FULL_TESTS` is set, as it is in `.ci/full`, and otherwise `short`.
+pub fn short_or_full<T>(short: T, full: T) -> T {
+    if std::env::var_os("FULL_TESTS").is_some() { full } else { short }
+}

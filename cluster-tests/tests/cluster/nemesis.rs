@@ -3,10 +3,7 @@
 use std::io::{Write, stderr};
 use std::time::Duration;
 
-use quorate_harness::nemesis;
-
-/// Duration of fault injection.
-const SHORT: Duration = Duration::from_secs(12);
+use quorate_harness::{nemesis, short_or_full};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_nemesis_round_passes() -> anyhow::Result<()> {
@@ -15,5 +12,5 @@ async fn short_nemesis_round_passes() -> anyhow::Result<()> {
         writeln!(stderr(), "LEFT OUT: a nemesis round: {why}")?;
         return Ok(());
     }
-    nemesis::run_one(rand::random(), SHORT).await.map(|_| ())
+    nemesis::run_one(rand::random(), Duration::from_secs(short_or_full(6, 12))).await.map(|_| ())
 }

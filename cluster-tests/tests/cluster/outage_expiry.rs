@@ -8,7 +8,7 @@ use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::workload::Workload;
-use quorate_harness::{admin, wait};
+use quorate_harness::{admin, short_or_full, wait};
 use quorate_test_resp::Value;
 
 use crate::support::{FAILOVER_MAX, redis, resp_address};
@@ -17,6 +17,7 @@ const TTL_MS: u64 = 1500;
 /// Longer than the TTL and the checker's tolerance.
 const OUTAGE: Duration = Duration::from_millis(2500);
 /// The ways to write and read a value with a TTL. Each has its own outage, because one read expires all due keys.
+/// In a short run, each of the two tests takes half of them.
 const CASES: [(&str, &[&str]); 4] = [
     ("SET token x PX", &["GET token"]),
     ("SET token x PX", &["EVAL return(redis.call('GET',KEYS[1])) 1 token"]),
@@ -28,7 +29,7 @@ const CASES: [(&str, &[&str]); 4] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
     with_cluster(3, options(), async |cluster| {
-        for (write, read) in CASES {
+        for (write, read) in CASES.into_iter().skip(short_or_full(1, 0)).step_by(short_or_full(2, 1)) {
             let leader = admin::leader(cluster, 1).await?;
             let (lagging, survivor) = (leader % 3 + 1, (leader + 1) % 3 + 1);
             let mut history = History::new();
@@ -50,7 +51,7 @@ async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_expire_while_all_nodes_are_down() -> anyhow::Result<()> {
     with_cluster(3, options(), async |cluster| {
-        for (write, read) in CASES {
+        for (write, read) in CASES.into_iter().step_by(short_or_full(2, 1)) {
             let mut history = History::new();
             history.write(resp_address(cluster, 1)?, write).await?;
             cluster.kill_all()?;

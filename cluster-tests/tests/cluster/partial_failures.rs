@@ -13,7 +13,7 @@ use quorate_harness::netns::conditions::Links;
 use quorate_harness::netns::link::{Conditions, Cut};
 use quorate_harness::netns::partition::pairs;
 use quorate_harness::workload::Protocol;
-use quorate_harness::{admin, netns, wait};
+use quorate_harness::{admin, netns, short_or_full, wait};
 use quorate_test_resp::Value;
 
 use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address};
@@ -84,7 +84,7 @@ async fn node_with_slow_links_loses_its_leaderships_and_the_sentinel_role_for_go
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_serves_although_its_link_to_the_leader_is_cut() -> anyhow::Result<()> {
-    for directions in [[true, true], [true, false], [false, true]] {
+    for directions in [[true, true], [true, false], [false, true]].into_iter().take(short_or_full(1, 3)) {
         with_network(3, Options::default(), async |cluster| {
             let leader = admin::leader(cluster, 1).await?;
             let (follower, relay) = (leader % 3 + 1, (leader + 1) % 3 + 1);

@@ -123,7 +123,7 @@ fn env_number(name: &str) -> Option<u64> {
 #[tokio::test]
 async fn log_and_snapshots_survive_power_loss_at_every_operation() {
     let one = env_number("QUORATE_CRASH_SEED").map(|seed| seed..=seed);
-    for seed in one.unwrap_or(1..=env_number("QUORATE_CRASH_PLANS").unwrap_or(PLANS)) {
+    for seed in one.unwrap_or(1..=env_number("QUORATE_CRASH_PLANS").unwrap_or(repetitions(PLANS))) {
         crash_everywhere(&Case::generate(seed)).await;
     }
 }
@@ -131,8 +131,13 @@ async fn log_and_snapshots_survive_power_loss_at_every_operation() {
 /// Seeds each of the plans below is tried with.
 const SEEDS: u64 = 6;
 
+/// Returns `full` if `FULL_TESTS` is set, and otherwise half of it.
+fn repetitions(full: u64) -> u64 {
+    if std::env::var_os("FULL_TESTS").is_some() { full } else { full.div_ceil(2) }
+}
+
 async fn crash_everywhere_in(plan: &[Step]) {
-    for seed in 1..=SEEDS {
+    for seed in 1..=repetitions(SEEDS) {
         let mut rng = TestRng(seed);
         let plan = plan.iter().map(|&step| (0, step)).collect();
         crash_everywhere(&Case { seed, histories: vec![History::new(1, &mut rng)], plan }).await;

@@ -9,10 +9,13 @@ use super::*;
 use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
 use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, SlotSet, TtlPolicy, ValuePart};
 
-/// Returns a proptest configuration with `short` cases, unless `PROPTEST_CASES` overrides it.
-pub(crate) fn cases(short: u32) -> ProptestConfig {
-    let is_overridden = std::env::var_os("PROPTEST_CASES").is_some();
-    if is_overridden { ProptestConfig::default() } else { ProptestConfig::with_cases(short) }
+/// Returns a proptest configuration with a quarter of `full` cases, or with all of them if `FULL_TESTS` is set.
+/// `PROPTEST_CASES` overrides both.
+pub(crate) fn cases(full: u32) -> ProptestConfig {
+    if std::env::var_os("PROPTEST_CASES").is_some() {
+        return ProptestConfig::default();
+    }
+    ProptestConfig::with_cases(if std::env::var_os("FULL_TESTS").is_some() { full } else { full / 4 })
 }
 
 /// Returns every key that the commands use. Many share a slot, and one name exists in two namespaces.
