@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{OperationState, RebalanceSettings};
 use quorate_common::config::Config;
+use quorate_common::error::ErrorKind;
 use quorate_node::meta_group::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
 use tokio::time::Instant;
 
-use super::harness::{LONG, TestCluster, until};
+use super::harness::{LONG, TestCluster, set, until};
 use crate::ClusterNode;
 use crate::admin_requests::GroupChange;
 
@@ -177,4 +179,30 @@ async fn interrupted_growth_is_completed() {
     })
     .await;
     assert!(metadata(node).adds_groups);
+}
+
+/// A second group would add no capacity, and would make pipelines commit as transactions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn default_cluster_keeps_one_data_group_when_it_is_full() {
+    let cluster = TestCluster::with(|config| {
+        config.groups = Config::default().groups;
+        config.rebalance = Config::default().rebalance;
+        config.memory_max = 8 << 20;
+    })
+    .await;
+    let node = cluster.at(cluster.leader(META_GROUP).await);
+    let value = Bytes::from(vec![b'v'; 16 << 10]);
+    let deadline = Instant::now() + LONG;
+    for number in 0_u32.. {
+        let written = node.write(set(&format!("key-{number}"), value.clone()), deadline).await;
+        if let Err(error) = written {
+            assert_eq!(error.kind, ErrorKind::QuotaExceeded, "{error}");
+            break;
+        }
+    }
+
+    let plan = node.rebalancer().status(None).await.unwrap();
+    assert!(!plan.paused && plan.leaderless.is_empty(), "{plan:?}");
+    assert!(plan.next.iter().all(|planned| planned.kind == "lead"), "{plan:?}");
+    assert_eq!(node.data_groups(), [1]);
 }
