@@ -137,3 +137,23 @@ async fn crash_between_install_and_purge_is_repaired_at_startup() {
     assert_eq!(count(&mut machine).await, (Some("50".into()), Some(50)));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(50)));
 }
+
+#[tokio::test]
+#[should_panic(expected = "invariant 43")]
+async fn committed_entry_cannot_be_truncated() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = open(dir.path());
+    log.blocking_append(entries(1..=10)).await.unwrap();
+    log.save_committed(Some(log_id(8))).await.unwrap();
+    log.blocking_append(entries(11..=12)).await.unwrap();
+    log.truncate_after(Some(log_id(7))).await.unwrap();
+}
+
+#[tokio::test]
+#[should_panic(expected = "invariant 19")]
+async fn vote_cannot_decrease() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = open(dir.path());
+    log.save_vote(&Vote::new(3, 1)).await.unwrap();
+    log.save_vote(&Vote::new(2, 1)).await.unwrap();
+}
