@@ -1,4 +1,4 @@
-//! ControlPlane management, composed of components that own their state. Each uses only components created before
+//! The control plane, composed of components that own their state. Each uses only components created before
 //! it in [`ControlPlane::new`]. The only exception is an admin request, which may address this node.
 
 use std::sync::{Arc, Weak};

@@ -45,13 +45,12 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
+use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
 use self::source::{DatabaseMapping, KeySource, SourceSurvey};
+use self::target_reader::ImportTarget;
 use self::validate::KeyChecker;
-
-pub(crate) use self::bulk_writer::{KeySender, SentCounts};
-pub(crate) use self::target_reader::ImportTarget;
 
 /// The arguments of `quorate import`
 #[derive(clap::Args, Debug)]

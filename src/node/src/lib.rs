@@ -39,7 +39,7 @@ mod mirror;
 mod peer_requests;
 mod read_through;
 pub mod request_types;
-pub mod resp_bridge;
+mod resp_bridge;
 pub mod routing;
 pub mod rpc;
 pub mod slot_ring;
@@ -95,7 +95,7 @@ pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpe
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A handle to a cluster node. Clones are cheap and refer to the same node.
+/// A handle to the data plane of a node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<NodeInner>,

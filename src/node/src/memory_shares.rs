@@ -2,7 +2,7 @@
 //!
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
 //! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
-//! share reduces the quotas of the others ([`adjust_to_usage`]).
+//! share reduces the quotas of the others (`adjust_to_usage`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -62,7 +62,7 @@ pub enum MirroredState {
 }
 
 impl MirroredState {
-    /// Returns whether [`Mirror::mirrored_states`] has left out the value, which needs [`Mirror::mirrored_parts`].
+    /// Returns whether [`Mirror::states`] has left out the value, which needs [`Mirror::parts`].
     pub fn is_large(&self) -> bool {
         matches!(self, Self::Entry(_, entry, _) if entry.len > chunk_bytes() as u64)
     }

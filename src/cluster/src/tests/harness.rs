@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(5);
 const ATTEMPTS: usize = 5;
 
 pub(super) struct TestCluster {
-    /// ClusterNode `i` has id `i + 1`; `None` while it is stopped.
+    /// Node `i` has id `i + 1`; `None` while it is stopped.
     nodes: Vec<Option<ClusterNode>>,
     configs: Vec<Config>,
     _dir: TempDir,

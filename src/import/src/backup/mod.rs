@@ -174,7 +174,7 @@ pub fn run(session: ApiSession, command: BackupCommand) -> LocalBoxFuture<'stati
 
 impl LocationArg {
     fn open(&self) -> Result<BackupStorage, Failure> {
-        Ok(BackupStorage::new(&self.location).map_err(storage_failure)?)
+        BackupStorage::new(&self.location).map_err(storage_failure)
     }
 }
 
@@ -265,7 +265,7 @@ pub(crate) async fn take_backup(
     }
     let response = client.open(&request).await.map_err(read_failed)?;
     let observe = |frame: &BackupFrame| count_frame(&progress.counter, frame);
-    Ok(save_observed(storage, response.into_data_stream().boxed(), observe).await.map_err(storage_failure)?)
+    save_observed(storage, response.into_data_stream().boxed(), observe).await.map_err(storage_failure)
 }
 
 /// Counts the keys of a backup stream. A frame that cannot be decoded is not counted; `verify` reports it.

@@ -36,7 +36,7 @@ pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
 }
 
 impl Requests {
-    /// Like [`Self::write_entry`], but stages a large command first. Its progress extends the deadline.
+    /// Like `write_entry`, but stages a large command first. Its progress extends the deadline.
     pub async fn write_group(&self, group: GroupId, batch: Batch, deadline: Instant) -> Result<Replies> {
         // Senders put a large command into a batch of its own.
         if batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP {

@@ -3,7 +3,7 @@
 //!
 //! A tracking client receives an invalidation within `TRACKING_WITHIN` of a change, or is disconnected.
 //! Writes never wait for this. While any client tracks keys, one task consumes the change feed of all groups
-//! ([`Node::watch`]).
+//! ([`quorate_node::Watches::watch`]).
 //!
 //! Versions order invalidations against replies. Changes that arrive while a client's read is in flight are
 //! only recorded. Once the reply's version is known, an invalidation follows the reply if a change was newer.
