@@ -250,7 +250,14 @@ async fn callers_wait_until_space_is_free() {
             tokio::task::yield_now().await;
         }
         log.save_vote(2, vec![1].into()).await.unwrap();
-        if receiver.try_recv().is_err() && log.full().is_some() {
+        // An append also stalls until the next segment has been attempted. More votes meanwhile would use up the
+        // segment's reserve, and then wait for space too.
+        let mut is_written = receiver.try_recv().is_ok();
+        while !is_written && log.full().is_none() {
+            tokio::task::yield_now().await;
+            is_written = receiver.try_recv().is_ok();
+        }
+        if !is_written {
             break receiver;
         }
     };
