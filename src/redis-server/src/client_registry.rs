@@ -20,6 +20,19 @@ use crate::command_table;
 /// Sentinel for a connection that has not sent a command yet.
 const NO_COMMAND: usize = usize::MAX;
 
+/// The kind of listener that accepted a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ListenerKind {
+    /// The standalone port. It behaves like a single Redis server: any node serves any key.
+    Standalone,
+    /// The cluster port. It behaves like a Redis Cluster node, and redirects clients to a slot's leader.
+    Cluster,
+}
+
+/// The user of an unauthenticated client. This name is also accepted with any token, because clients send it
+/// when configured with only a password.
+pub(crate) const USER_DEFAULT: &str = "default";
+
 /// The state of one client connection that other connections can see.
 #[derive(Debug)]
 pub(crate) struct RespClient {
@@ -222,7 +235,7 @@ impl Clients {
             addr,
             local,
             name: Mutex::default(),
-            user: Mutex::new(Bytes::from_static(crate::session::USER_DEFAULT.as_bytes())),
+            user: Mutex::new(Bytes::from_static(USER_DEFAULT.as_bytes())),
             caller: Mutex::new(None),
             account: self.memory.open_account(),
             library: Mutex::default(),

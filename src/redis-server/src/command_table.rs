@@ -2,6 +2,10 @@
 //!
 //! A command's row number also indexes its metrics.
 
+mod command_specs;
+mod server_command;
+mod subcommand_specs;
+
 use std::ops::Range;
 use std::sync::OnceLock;
 
@@ -10,8 +14,8 @@ use quorate_commands::commands::spec::{DataCommand, KeyPositions, Property, Spec
 use quorate_commands::protocol::parse::Frame;
 
 use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
-use crate::server;
-use crate::server::ServerCommand;
+
+pub(crate) use server_command::{EvalVariant, ScriptSource, ServerCommand, TopicKind};
 
 /// Separates a command from its subcommand in spec names. Clients cannot call a command by such a name.
 const SUBCOMMAND: char = '|';
@@ -47,7 +51,8 @@ pub(crate) fn all() -> &'static [CommandEntry] {
     ALL.get_or_init(|| {
         let data =
             quorate_commands::commands::commands().map(|command| (&command.spec, CommandKind::Data(command)));
-        let server = server::COMMANDS.iter().map(|(spec, server)| (spec, CommandKind::Server(*server)));
+        let server =
+            command_specs::COMMANDS.iter().map(|(spec, server)| (spec, CommandKind::Server(*server)));
         let mut all: Vec<_> =
             data.chain(server).filter(|(spec, _)| !spec.name.contains(SUBCOMMAND)).collect();
         all.sort_by_key(|(spec, _)| spec.name);

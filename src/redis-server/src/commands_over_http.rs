@@ -19,9 +19,9 @@ use serde_json::{Value as Json, json};
 
 use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
-use crate::server::{pubsub, transaction_rejection};
+use crate::server::{pubsub, sentinel, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::{Resp, RespShared, command_table, executor, scripting, sentinel};
+use crate::{Resp, RespShared, command_table, executor, scripting};
 
 const EVICTED: &str =
     "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_cluster::ClusterNode;
+use quorate_commands::commands::args::small_integer;
 use quorate_commands::commands::spec::{DataCommand, Permission, Spec};
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
@@ -45,4 +46,14 @@ pub(crate) fn plan(
         }
     }
     Ok(plan)
+}
+
+/// Returns the database that the arguments of `SELECT` name.
+pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
+    let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
+    match NamespaceId::try_from(number) {
+        Ok(namespace) if namespace < context.databases => Ok(namespace),
+        _ if context.databases == 1 => Err(Value::err("SELECT is not allowed in cluster mode")),
+        _ => Err(Value::err("DB index is out of range")),
+    }
 }

@@ -16,6 +16,7 @@
 #![forbid(unsafe_code)]
 
 mod acl;
+mod arguments;
 mod blocking;
 mod client_registry;
 #[cfg(test)]
@@ -37,7 +38,6 @@ mod pubsub;
 mod redirect;
 mod reply;
 mod scripting;
-mod sentinel;
 mod server;
 mod session;
 mod shares;
@@ -59,8 +59,8 @@ use scripting::ScriptScheduler;
 use tokio::time::Instant;
 use tracking::Tracker;
 
+pub use client_registry::ListenerKind;
 pub use command_info::changed_keys;
-pub use session::ListenerKind;
 
 /// The RESP server of one node. Its listeners and clones share state and metrics.
 #[derive(Debug, Clone)]

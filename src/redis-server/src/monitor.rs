@@ -1,113 +1,59 @@
 //! `MONITOR`: streams the commands that this node receives to admin clients.
 //!
 //! Commands are reported after each run, so the fast paths need no code for it, and a run costs one atomic load while
-//! there is no monitor. Lines have a limited length and go through the monitor's [`Mailbox`], so a monitor that reads too
+//! there is no monitor. Lines have a limited length and go through the monitor's mailbox, so a monitor that reads too
 //! slowly is disconnected and never delays a command.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_base::key::NamespaceId;
 use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_commands::plan::Context;
-use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_net::auth::{Caller, Verb};
 
 use crate::acl::may_subscribe;
 use crate::command_info;
-use crate::command_table::{self, CommandKind};
-use crate::limits::{MONITOR_LINE_BYTES_MAX, MONITORS_MAX};
-use crate::pubsub::{Mailbox, PushMessage, Subscriptions, TopicKind};
-use crate::server::connection::parse_select;
-use crate::server::{Call, ServerCommand};
+use crate::command_table::{self, CommandKind, ServerCommand, TopicKind};
+use crate::databases::parse_select;
+use crate::limits::MONITOR_LINE_BYTES_MAX;
+use crate::pubsub::{Monitors, PushMessage};
 
-/// The connections of this node that have sent `MONITOR`.
-#[derive(Debug, Default)]
-pub(crate) struct Monitors {
-    /// Whether `mailboxes` has any element. It changes only while they are locked.
-    is_active: AtomicBool,
-    mailboxes: Mutex<Vec<Arc<Mailbox>>>,
-}
-
-impl Monitors {
-    pub(crate) fn is_active(&self) -> bool {
-        self.is_active.load(Relaxed)
-    }
-
-    /// Adds a monitor. Returns `false` if there are too many.
-    pub(crate) fn add(&self, mailbox: &Arc<Mailbox>) -> bool {
-        let mut mailboxes = self.mailboxes.lock();
-        if mailboxes.len() >= MONITORS_MAX {
-            return false;
+/// Reports the commands of one run. Of an unauthenticated client, only the attempts to authenticate are reported.
+pub(crate) fn report(
+    monitors: &Monitors,
+    frames: &[Frame],
+    mut context: Context,
+    addr: SocketAddr,
+    is_authenticated: bool,
+) {
+    let mailboxes = monitors.mailboxes();
+    for frame in frames {
+        // The arguments of an unknown command, such as a misspelled `AUTH`, may be secret.
+        let Some(entry) = command_table::find(&frame[0]) else { continue };
+        let Some(called) = entry.spec.resolve(&frame[1..]) else { continue };
+        let may_have_secrets = entry.spec.permission == Some(Permission::Nothing);
+        let is_admin = command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&"admin"));
+        if is_admin || !(is_authenticated || may_have_secrets) {
+            continue;
         }
-        mailboxes.push(mailbox.clone());
-        self.is_active.store(true, Relaxed);
-        true
-    }
-
-    pub(crate) fn remove(&self, id: u64) {
-        let mut mailboxes = self.mailboxes.lock();
-        mailboxes.retain(|mailbox| mailbox.id != id);
-        self.is_active.store(!mailboxes.is_empty(), Relaxed);
-    }
-
-    /// Reports the commands of one run. Of an unauthenticated client, only the attempts to authenticate are reported.
-    pub(crate) fn report(
-        &self,
-        frames: &[Frame],
-        mut context: Context,
-        addr: SocketAddr,
-        is_authenticated: bool,
-    ) {
-        let mailboxes = self.mailboxes.lock().clone();
-        for frame in frames {
-            // The arguments of an unknown command, such as a misspelled `AUTH`, may be secret.
-            let Some(entry) = command_table::find(&frame[0]) else { continue };
-            let Some(called) = entry.spec.resolve(&frame[1..]) else { continue };
-            let may_have_secrets = entry.spec.permission == Some(Permission::Nothing);
-            let is_admin =
-                command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&"admin"));
-            if is_admin || !(is_authenticated || may_have_secrets) {
-                continue;
-            }
-            let name_len = 1 + usize::from(called.name != entry.spec.name);
-            let mut lines: [Option<Bytes>; 2] = [None, None];
-            for mailbox in &mailboxes {
-                let is_visible = !may_have_secrets
-                    && mailbox
-                        .client
-                        .is_allowed(|caller| may_see_arguments(caller, entry.spec, context.namespace));
-                let visible = if is_visible { frame.len() } else { name_len };
-                let line = lines[usize::from(is_visible)].get_or_insert_with(|| {
-                    format_line(context.wall_ms, context.namespace, addr, frame, visible)
-                });
-                mailbox.put(PushMessage::Monitored(line.clone()));
-            }
-            // Within a transaction, the following commands of the run are for the selected database.
-            if matches!(entry.kind, CommandKind::Server(ServerCommand::Select)) {
-                context.namespace = parse_select(&context, &frame[1..]).unwrap_or(context.namespace);
-            }
+        let name_len = 1 + usize::from(called.name != entry.spec.name);
+        let mut lines: [Option<Bytes>; 2] = [None, None];
+        for mailbox in &mailboxes {
+            let is_visible = !may_have_secrets
+                && mailbox
+                    .client
+                    .is_allowed(|caller| may_see_arguments(caller, entry.spec, context.namespace));
+            let visible = if is_visible { frame.len() } else { name_len };
+            let line = lines[usize::from(is_visible)]
+                .get_or_insert_with(|| format_line(context.wall_ms, context.namespace, addr, frame, visible));
+            mailbox.put(PushMessage::Monitored(line.clone()));
         }
-    }
-}
-
-/// Executes `MONITOR`.
-pub(crate) fn run(call: &mut Call<'_>) -> Value {
-    let session = &mut *call.session;
-    let subscriptions = session.subscriptions.get_or_insert_with(|| {
-        Subscriptions::new(&call.shared.broker, &session.client, session.listener_kind)
-    });
-    if subscriptions.start_monitor() {
-        Value::OK
-    } else {
-        Value::err(format_args!(
-            "this node already has {MONITORS_MAX} monitors, which is the limit; close one of their connections"
-        ))
+        // Within a transaction, the following commands of the run are for the selected database.
+        if matches!(entry.kind, CommandKind::Server(ServerCommand::Select)) {
+            context.namespace = parse_select(&context, &frame[1..]).unwrap_or(context.namespace);
+        }
     }
 }
 
@@ -159,9 +105,12 @@ fn push_quoted(line: &mut Vec<u8>, argument: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::client_registry::RespClient;
-    use crate::pubsub::Broker;
+    use crate::limits::MONITORS_MAX;
+    use crate::pubsub::{Broker, Subscriptions};
     use crate::session::ListenerKind;
 
     fn line(frame: &Frame, visible: usize) -> String {

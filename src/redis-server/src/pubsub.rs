@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_commands::commands::glob::Glob;
+use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use quorate_net::auth::Verb;
@@ -22,25 +23,43 @@ use quorate_node::{KeyEventBatch, KeyEventPosition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::client_registry::RespClient;
+use crate::arguments::detach_argument;
+use crate::client_registry::{ListenerKind, RespClient};
+use crate::command_table::TopicKind;
 use crate::limits::{
-    PATTERN_STEPS_MAX, SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGE_BYTES_MAX,
-    SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
+    MONITORS_MAX, PATTERN_STEPS_MAX, SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX,
+    SUBSCRIBER_MESSAGE_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX,
+    SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
 };
-use crate::monitor::Monitors;
-use crate::session::{ListenerKind, Session, detach_argument};
-use crate::tracking::session::INVALIDATIONS;
 
 /// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
 const SUBSCRIPTION_BYTES: usize = 256;
 
-/// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TopicKind {
-    Channel,
-    Pattern,
-    /// A shard channel (`SPUBLISH`). It is distinct from an ordinary channel of the same name.
-    Shard,
+/// The channel on which RESP2 clients receive redirected invalidations.
+pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
+
+/// The Sentinel event that announces a new master.
+pub(crate) const SWITCH_MASTER: &str = "+switch-master";
+
+/// The Sentinel channels to which client libraries subscribe. Only [`SWITCH_MASTER`] gets messages, but a `SUBSCRIBE`
+/// fails as a whole if one of its channels is denied.
+const SENTINEL_CHANNELS: &[&str] = &[
+    SWITCH_MASTER,
+    "+odown",
+    "-odown",
+    "+reboot",
+    "+replica-reconf-done",
+    "+reset-master",
+    "+sdown",
+    "-sdown",
+    "+sentinel",
+    "+slave",
+    "+slave-reconf-done",
+];
+
+/// Returns whether a channel is reserved for Sentinel events. Any token may subscribe, and no client may publish.
+pub(crate) fn is_sentinel_channel(channel: &[u8]) -> bool {
+    SENTINEL_CHANNELS.iter().any(|name| name.as_bytes() == channel)
 }
 
 /// What a client has subscribed to.
@@ -111,6 +130,41 @@ impl PublishedMessage {
                 vec![Value::text("pmessage"), Value::Bulk(self.topic.1.clone()), channel, text]
             }
         }
+    }
+}
+
+/// The connections of this node that have sent `MONITOR`.
+#[derive(Debug, Default)]
+pub(crate) struct Monitors {
+    /// Whether `mailboxes` has any element. It changes only while they are locked.
+    is_active: AtomicBool,
+    mailboxes: Mutex<Vec<Arc<Mailbox>>>,
+}
+
+impl Monitors {
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Relaxed)
+    }
+
+    /// Adds a monitor. Returns `false` if there are too many.
+    fn add(&self, mailbox: &Arc<Mailbox>) -> bool {
+        let mut mailboxes = self.mailboxes.lock();
+        if mailboxes.len() >= MONITORS_MAX {
+            return false;
+        }
+        mailboxes.push(mailbox.clone());
+        self.is_active.store(true, Relaxed);
+        true
+    }
+
+    fn remove(&self, id: u64) {
+        let mut mailboxes = self.mailboxes.lock();
+        mailboxes.retain(|mailbox| mailbox.id != id);
+        self.is_active.store(!mailboxes.is_empty(), Relaxed);
+    }
+
+    pub(crate) fn mailboxes(&self) -> Vec<Arc<Mailbox>> {
+        self.mailboxes.lock().clone()
     }
 }
 
@@ -532,16 +586,20 @@ pub(crate) struct StreamedMessage {
 
 impl StreamedMessage {
     /// Writes everything that precedes the text of a message.
-    pub(crate) fn begin(message: PublishedMessage, session: &Session, out: &mut BytesMut) -> Self {
+    pub(crate) fn begin(
+        message: PublishedMessage,
+        client: &RespClient,
+        protocol: RespVersion,
+        out: &mut BytesMut,
+    ) -> Self {
         let mut elements = message.elements();
-        let protocol = session.protocol;
         encode::push(out, elements.len(), protocol);
         let remaining = elements.pop().map(Value::into_bytes).unwrap_or_default();
         for element in &elements {
             encode::put(out, element, protocol);
         }
         encode::bulk_length(out, remaining.len());
-        let _charge = session.client.account.charge(0, remaining.len());
+        let _charge = client.account.charge(0, remaining.len());
         Self { remaining, _message: message, _charge }
     }
 

@@ -76,6 +76,11 @@ pub(crate) fn unknown_command(frame: &Frame) -> Value {
     Value::err(format_args!("unknown command '{name}', with args beginning with: {arguments}{reason}"))
 }
 
+pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
+    let subcommand = quoted(subcommand);
+    Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
+}
+
 pub(crate) fn quoted(bytes: &[u8]) -> Cow<'_, str> {
     truncate_lossy(bytes, QUOTED_BYTES_MAX)
 }

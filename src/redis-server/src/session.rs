@@ -23,22 +23,16 @@ use quorate_state::command::Condition;
 use quorate_util::{clock, random};
 
 use crate::acl::may_subscribe;
+use crate::arguments::{ARGUMENT_BYTES, detach_argument};
 use crate::blocking::BlockedCommand;
-use crate::client_registry::RespClient;
+use crate::client_registry::{RespClient, USER_DEFAULT};
 use crate::command_table::CommandEntry;
 use crate::large_reply::LargeReply;
-use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, RESP_SHARED_ARGUMENT_BYTES_MIN};
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
 use crate::pubsub::{Broker, PushMessage, Subscriptions};
 use crate::tracking::session::{Tracking, invalidation};
 
-/// The kind of listener that accepted a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ListenerKind {
-    /// The standalone port. It behaves like a single Redis server: any node serves any key.
-    Standalone,
-    /// The cluster port. It behaves like a Redis Cluster node, and redirects clients to a slot's leader.
-    Cluster,
-}
+pub(crate) use crate::client_registry::ListenerKind;
 
 /// The `CLIENT REPLY` mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,13 +41,6 @@ pub(crate) enum ReplyMode {
     Off,
     SkipNext,
 }
-
-/// The user of an unauthenticated client. This name is also accepted with any token, because clients send it
-/// when configured with only a password.
-pub(crate) const USER_DEFAULT: &str = "default";
-
-/// The memory overhead of a stored argument: its handle and allocator overhead.
-pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>() + 32;
 
 /// Watched keys, each with a condition that fails once the key changes.
 pub(crate) type Watched = Vec<(Key, Condition)>;
@@ -91,15 +78,6 @@ impl WatchedKeys {
 
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
-    }
-}
-
-/// Returns an argument for long-term storage. A short one is copied, because it would keep a much larger read buffer alive.
-pub(crate) fn detach_argument(argument: &Bytes) -> Bytes {
-    if argument.len() < RESP_SHARED_ARGUMENT_BYTES_MIN {
-        Bytes::copy_from_slice(argument)
-    } else {
-        argument.clone()
     }
 }
 

@@ -33,11 +33,11 @@ use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
 use crate::commit_order::{Message, Publication};
+use crate::databases::parse_select;
 use crate::large_reply::{BuildCost, cancelled};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
 use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
-use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session, WatchedKeys};
 use crate::{RespShared, command_table, commit_order, databases, server};

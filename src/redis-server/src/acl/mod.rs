@@ -18,8 +18,8 @@ use quorate_net::auth::{Authenticator, Caller, Denied, Grant, GuardedProtocol, N
 use quorate_state::map::KeyRef;
 use quorate_util::clock;
 
-use crate::sentinel;
-use crate::server::unknown_subcommand;
+use crate::pubsub::is_sentinel_channel;
+use crate::reply::unknown_subcommand;
 use crate::session::Session;
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -68,7 +68,7 @@ pub(crate) fn check_command(
     // This applies even to trusted callers: clients connect to whichever address an event names.
     if spec.permission == Some(Permission::Publish)
         && caller.is_ok()
-        && arguments.first().is_some_and(|channel| sentinel::is_event_channel(channel))
+        && arguments.first().is_some_and(|channel| is_sentinel_channel(channel))
     {
         return Err(Value::Error(RESERVED_CHANNEL.to_owned()));
     }

@@ -11,8 +11,8 @@ use quorate_commands::commands::glob::Glob;
 use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_net::auth::{Caller, Verb};
 
-use crate::pubsub::TopicKind;
-use crate::sentinel;
+use crate::command_table::TopicKind;
+use crate::pubsub::is_sentinel_channel;
 
 /// What the caller lacks permission for. Each variant has its own Redis error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,7 @@ fn may_publish(caller: &Caller, channel: &[u8]) -> bool {
 /// rule allows all channels. Sentinel events need no rule.
 pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bool {
     match kind {
-        _ if sentinel::is_event_channel(name) => true,
+        _ if is_sentinel_channel(name) => true,
         TopicKind::Channel | TopicKind::Shard => allows(caller, Verb::Subscribe, name),
         TopicKind::Pattern => caller.has_rule(|rule| {
             rule.channels(Verb::Subscribe).is_some_and(|pattern| pattern == "*" || pattern.as_bytes() == name)

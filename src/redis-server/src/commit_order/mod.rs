@@ -23,9 +23,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::RespShared;
 use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_SENDER_CHECK_INTERVAL};
-use crate::server::pubsub::COMMIT_ORDER;
 
 pub(crate) use self::reorder_buffer::ReorderBuffer;
+
+/// The first byte of this module's requests, which distinguishes them from the other Pub/Sub traffic between nodes.
+pub(crate) const COMMIT_ORDER: u8 = 4;
 
 /// The type tags of the requests between nodes.
 const ANNOUNCE: u8 = 0;

@@ -38,6 +38,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use crate::arguments::ARGUMENT_BYTES;
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
 use crate::executor::execute_run;
@@ -48,7 +49,7 @@ use crate::limits::{
     RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
-use crate::session::{ARGUMENT_BYTES, ListenerKind, Session};
+use crate::session::{ListenerKind, Session};
 use crate::{RespShared, acl, command_table};
 
 /// The reason why a connection closes.
@@ -556,7 +557,8 @@ impl Connection {
         self.prepare_output();
         match message {
             PushMessage::Published(message) if message.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
-                self.streamed = Some(StreamedMessage::begin(message, &self.session, &mut self.output));
+                let Session { client, protocol, .. } = &self.session;
+                self.streamed = Some(StreamedMessage::begin(message, client, *protocol, &mut self.output));
             }
             message => self.session.write_push(message, &self.shared.broker, &mut self.output),
         }

@@ -156,7 +156,13 @@ pub(crate) async fn execute_run(
     let completed = &frames[at..next];
     if shared.broker.monitors.is_active() {
         let context = Context { namespace: start.namespace, ..context };
-        shared.broker.monitors.report(completed, context, session.client.addr, is_authenticated);
+        crate::monitor::report(
+            &shared.broker.monitors,
+            completed,
+            context,
+            session.client.addr,
+            is_authenticated,
+        );
     }
     let took = elapsed.saturating_sub(stats.timings.blocked);
     if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {

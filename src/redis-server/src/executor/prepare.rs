@@ -14,7 +14,7 @@ use quorate_util::random;
 use super::{Executor, PreparedCommand, Step};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
-use crate::reply::unknown_command;
+use crate::reply::{unknown_command, unknown_subcommand};
 use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
@@ -32,7 +32,7 @@ impl Executor<'_> {
             return;
         }
         let unlimited = Context { databases: NamespaceId::MAX, ..self.context };
-        let Ok(database) = server::connection::parse_select(&unlimited, &frame[1..]) else { return };
+        let Ok(database) = databases::parse_select(&unlimited, &frame[1..]) else { return };
         if database >= self.context.databases {
             let (node, deadline) = (self.node, self.deadline());
             Box::pin(node.namespaces().catch_up_to_database(database, deadline)).await;
@@ -79,7 +79,7 @@ impl Executor<'_> {
             None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => {
                 entry.spec
             }
-            None => return Err(server::unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
+            None => return Err(unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
         };
         if !called.accepts_arity(frame.len()) {
             let name = called.name;
@@ -104,7 +104,7 @@ impl Executor<'_> {
         // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after it
         // are checked for its database.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
-            && let Ok(database) = server::connection::parse_select(&context, &frame[1..])
+            && let Ok(database) = databases::parse_select(&context, &frame[1..])
         {
             databases::check_exists(self.node, database)?;
         }
@@ -128,7 +128,7 @@ impl Executor<'_> {
                 }
                 if let (ServerCommand::Select, Some(queue)) = (server, &mut self.session.queue) {
                     queue.namespace =
-                        server::connection::parse_select(&self.context, &frame[1..]).ok().or(queue.namespace);
+                        databases::parse_select(&self.context, &frame[1..]).ok().or(queue.namespace);
                 }
                 self.queue(frame)
             }

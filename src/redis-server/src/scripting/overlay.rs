@@ -440,7 +440,7 @@ impl Overlay {
                 Ok(Value::Int(0))
             }
             CommandKind::Server(ServerCommand::Select) => {
-                let database = connection::parse_select(&self.context, &args[1..])?;
+                let database = databases::parse_select(&self.context, &args[1..])?;
                 databases::check_exists(&self.node, database)?;
                 self.context.namespace = database;
                 Ok(Value::OK)

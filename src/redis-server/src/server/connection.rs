@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::key::NamespaceId;
-use quorate_commands::commands::args::{is_keyword, small_integer};
-use quorate_commands::plan::Context;
+use quorate_commands::commands::args::is_keyword;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_common::config::Consistency;
@@ -14,7 +12,8 @@ use quorate_net::auth::{Denied, Grant};
 
 use super::{Call, client_command, cluster, info, number};
 use crate::acl;
-use crate::session::{ListenerKind, USER_DEFAULT};
+use crate::client_registry::{ListenerKind, USER_DEFAULT};
+use crate::databases::parse_select;
 
 const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
                            configuration is correct?";
@@ -59,15 +58,6 @@ pub(super) fn reset(call: &mut Call<'_>) -> Value {
 pub(super) fn select(call: &mut Call<'_>) -> Result<Value, Value> {
     call.session.select(parse_select(&call.context, call.arguments)?);
     Ok(Value::OK)
-}
-
-pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
-    let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
-    match NamespaceId::try_from(number) {
-        Ok(namespace) if namespace < context.databases => Ok(namespace),
-        _ if context.databases == 1 => Err(Value::err("SELECT is not allowed in cluster mode")),
-        _ => Err(Value::err("DB index is out of range")),
-    }
 }
 
 pub(super) fn unwatch(call: &mut Call<'_>) -> Value {

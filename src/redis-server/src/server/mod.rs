@@ -4,15 +4,14 @@ mod cache_commands;
 mod client_command;
 mod cluster;
 mod command_and_acl;
-mod command_specs;
 mod config;
 pub(crate) mod connection;
 mod info;
 mod locks;
 mod misc_commands;
 pub(crate) mod pubsub;
+pub(crate) mod sentinel;
 mod slowlog;
-mod subcommand_specs;
 mod tracking;
 
 use bytes::Bytes;
@@ -22,78 +21,14 @@ use quorate_commands::errors::UNAVAILABLE;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 
-use crate::pubsub::TopicKind;
+use crate::reply::unknown_subcommand;
 use crate::scripting::{commands, functions};
 use crate::session::Session;
-use crate::{RespShared, command_table, sentinel, transaction};
+use crate::{RespShared, command_table, transaction};
 
+pub(crate) use crate::command_table::{EvalVariant, ScriptSource, ServerCommand};
 pub(crate) use cluster::topology::{host_and_port, redis_node_id};
-pub(crate) use command_specs::COMMANDS;
 pub(crate) use misc_commands::time;
-
-/// A command about a connection or the server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ServerCommand {
-    Acl,
-    Asking,
-    Auth,
-    CacheAbsent,
-    CacheGet,
-    CacheInvalidate,
-    CacheOnce,
-    CacheSet,
-    Client,
-    Cluster,
-    Command,
-    Config,
-    Debug,
-    Discard,
-    Echo,
-    Eval(EvalVariant),
-    Exec,
-    Function,
-    Hello,
-    Info,
-    LockAcquire,
-    LockRelease,
-    Monitor,
-    Multi,
-    Ping,
-    Publish,
-    Pubsub,
-    Quit,
-    Readonly,
-    Readwrite,
-    Reset,
-    Role,
-    Script,
-    Select,
-    Sentinel,
-    Slowlog,
-    Spublish,
-    Subscribe(TopicKind),
-    Time,
-    Unsubscribe(TopicKind),
-    Unwatch,
-    Wait,
-    WaitAof,
-    Watch,
-}
-
-/// Distinguishes `EVAL`, `EVALSHA`, `FCALL` and their `_RO` forms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EvalVariant {
-    pub(crate) source: ScriptSource,
-    pub(crate) is_read_only: bool,
-}
-
-/// How the first argument of a call identifies its script.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ScriptSource {
-    Text,
-    Sha,
-    Function,
-}
 
 /// One invocation of a connection or server command.
 pub(crate) struct Call<'a> {
@@ -138,7 +73,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Info => info::run(call).await,
         ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
         ServerCommand::LockRelease => flatten(locks::release(call).await),
-        ServerCommand::Monitor => crate::monitor::run(call),
+        ServerCommand::Monitor => pubsub::monitor(call),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
         ServerCommand::Ping if connection::is_unavailable(call) => Value::Error(UNAVAILABLE.to_owned()),
@@ -176,11 +111,6 @@ fn number(arg: &Bytes) -> Option<i64> {
 
 fn millis(arg: &Bytes, min: u64, max: u64) -> Option<u64> {
     u64::try_from(number(arg)?).ok().filter(|ms| (min..=max).contains(ms))
-}
-
-pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
-    let subcommand = crate::reply::quoted(subcommand);
-    Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
 /// Returns the error for a call that matches no form of a subcommand: the arity error if the command table has the

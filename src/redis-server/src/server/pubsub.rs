@@ -19,8 +19,10 @@ use quorate_node::KeyEventBatch;
 
 use super::{Call, help, subcommand_error};
 use crate::acl::may_inspect;
-use crate::limits::SUBSCRIPTIONS_MAX;
-use crate::pubsub::{Broker, Subscriptions, TopicKind};
+use crate::command_table::TopicKind;
+use crate::commit_order::COMMIT_ORDER;
+use crate::limits::{MONITORS_MAX, SUBSCRIPTIONS_MAX};
+use crate::pubsub::{Broker, Subscriptions};
 use crate::session::ListenerKind;
 use crate::{RespShared, commit_order};
 
@@ -37,19 +39,32 @@ const HELP: &[&str] = &[
     "    Return the number of subscribers of each shard channel.",
 ];
 
-/// The type tags of the messages and queries between nodes.
+/// The type tags of the messages and queries between nodes. [`COMMIT_ORDER`] is the next one.
 const PUBLISH: u8 = 0;
 const SPUBLISH: u8 = 1;
 const TOPICS: u8 = 2;
 const KEY_EVENTS: u8 = 3;
-/// The rest is for [`commit_order`].
-pub(crate) const COMMIT_ORDER: u8 = 4;
 
 fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
     match kind {
         TopicKind::Channel => ("subscribe", "unsubscribe"),
         TopicKind::Pattern => ("psubscribe", "punsubscribe"),
         TopicKind::Shard => ("ssubscribe", "sunsubscribe"),
+    }
+}
+
+/// Executes `MONITOR`.
+pub(super) fn monitor(call: &mut Call<'_>) -> Value {
+    let session = &mut *call.session;
+    let subscriptions = session.subscriptions.get_or_insert_with(|| {
+        Subscriptions::new(&call.shared.broker, &session.client, session.listener_kind)
+    });
+    if subscriptions.start_monitor() {
+        Value::OK
+    } else {
+        Value::err(format_args!(
+            "this node already has {MONITORS_MAX} monitors, which is the limit; close one of their connections"
+        ))
     }
 }
 

@@ -9,9 +9,9 @@ use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::timeout;
 
 use super::{Call, number};
+use crate::arguments::ARGUMENT_BYTES;
 use crate::client_registry::RespClient;
 use crate::pubsub::Subscriptions;
-use crate::session::ARGUMENT_BYTES;
 use crate::tracking::TrackingClient;
 use crate::tracking::session::{Tracking, TrackingMode};
 

@@ -16,11 +16,8 @@ use quorate_state::command::Reply;
 use super::{TrackedAccess, Tracker};
 use crate::client_registry::RespClient;
 use crate::command_table;
-use crate::command_table::{CommandEntry, CommandKind};
-use crate::pubsub::Broker;
-use crate::server::ServerCommand;
-
-pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
+use crate::command_table::{CommandEntry, CommandKind, ServerCommand};
+use crate::pubsub::{Broker, INVALIDATIONS};
 
 /// Which reads a connection tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,7 @@ use quorate_commands::commands::spec::Property::{
 };
 use quorate_commands::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property, Spec};
 
-use super::{EvalVariant, ScriptSource, ServerCommand, subcommand_specs};
-use crate::pubsub::TopicKind;
+use super::{EvalVariant, ScriptSource, ServerCommand, TopicKind, subcommand_specs};
 
 const SUBSCRIPTION: &[Property] = &[NoMulti, SubscriberMode, UnlimitedArgs];
 
@@ -37,7 +36,7 @@ const fn eval_spec(name: &'static str, since: &'static str, summary: &'static st
         .differs("A script that raises an error changes nothing. It may access any key in any group.")
 }
 
-pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
+pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("server", "acl", -2, "6.0.0", "Inspect the current user and the command categories.")
             .with_subcommands(subcommand_specs::ACL)

@@ -8,28 +8,11 @@ use quorate_cluster::{SentinelNode, SentinelView};
 use quorate_commands::commands::args::syntax_error;
 use quorate_commands::protocol::Value;
 
+use super::{Call, help, host_and_port, redis_node_id, subcommand_error};
 use crate::RespShared;
+use crate::pubsub::SWITCH_MASTER;
 use crate::reply::quoted;
-use crate::server::{Call, help, host_and_port, redis_node_id, subcommand_error};
 use crate::session::ListenerKind;
-
-const SWITCH_MASTER: &str = "+switch-master";
-
-/// The event channels to which client libraries subscribe. Only [`SWITCH_MASTER`] gets messages, but a `SUBSCRIBE`
-/// fails as a whole if one of its channels is denied.
-const CHANNELS: &[&str] = &[
-    SWITCH_MASTER,
-    "+odown",
-    "-odown",
-    "+reboot",
-    "+replica-reconf-done",
-    "+reset-master",
-    "+sdown",
-    "-sdown",
-    "+sentinel",
-    "+slave",
-    "+slave-reconf-done",
-];
 
 const HELP: &[&str] = &[
     "GET-MASTER-ADDR-BY-NAME <master-name>",
@@ -46,11 +29,6 @@ const HELP: &[&str] = &[
     "    Show the state of the other nodes.",
 ];
 
-/// Returns whether a channel is reserved for Sentinel events. Any token may subscribe, and no client may publish.
-pub(crate) fn is_event_channel(channel: &[u8]) -> bool {
-    CHANNELS.iter().any(|name| name.as_bytes() == channel)
-}
-
 /// Sends `+switch-master` to this node's subscribers. Every node observes the change itself.
 pub(crate) fn publish_switch(shared: &RespShared, old_address: &str, new_address: &str) {
     let (old_host, old_port) = host_and_port(old_address);
@@ -59,7 +37,7 @@ pub(crate) fn publish_switch(shared: &RespShared, old_address: &str, new_address
     shared.broker.publish(false, &Bytes::from_static(SWITCH_MASTER.as_bytes()), &Bytes::from(text));
 }
 
-pub(crate) async fn run(call: &Call<'_>) -> Value {
+pub(super) async fn run(call: &Call<'_>) -> Value {
     if call.session.listener_kind == ListenerKind::Cluster {
         return Value::err("SENTINEL is not available on the cluster port: use the standalone port");
     }
