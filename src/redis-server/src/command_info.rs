@@ -1,12 +1,15 @@
 //! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications.
 //!
-//! The embedded table covers every Redis 7.4 command, supported or not. Key positions do not depend on the
-//! server, and clients and proxies use them for routing.
+//! It covers every Redis 7.4 command, supported or not. Key positions do not depend on the server, and clients and
+//! proxies use them for routing. The metadata of a command on one collection follows from its row in the command
+//! table. That of the others is in an embedded table.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use quorate_commands::commands::commands;
+use quorate_commands::commands::spec::Spec;
 
 /// The embedded metadata table. Its first lines describe the format.
 const COMMAND_INFO_TSV: &str = include_str!("command_info.tsv");
@@ -15,14 +18,14 @@ const COMMAND_INFO_TSV: &str = include_str!("command_info.tsv");
 type Tokens = Vec<&'static str>;
 
 /// The metadata of one command.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CommandInfo {
     /// The number of arguments, the name included. A negative number means at least that many.
     pub(crate) arity: i64,
     pub(crate) flags: Tokens,
     /// The first key, last key and step. These cannot describe every command's keys; `keys` can.
     pub(crate) positions: [i64; 3],
-    /// The categories that `ACL CAT` lists the command in, such as `@string`.
+    /// The categories that `ACL CAT` lists the command in, such as `string`.
     pub(crate) categories: Tokens,
     /// Command tips: how a cluster client should route the command, and whether the reply is deterministic.
     pub(crate) tips: Tokens,
@@ -30,7 +33,7 @@ pub(crate) struct CommandInfo {
 }
 
 /// A Redis key specification: one run of keys among a command's arguments.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeySpec {
     pub(crate) begin: BeginSearch,
     pub(crate) find: FindKeys,
@@ -69,8 +72,30 @@ pub(crate) enum FindKeys {
 fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
     static ALL: OnceLock<BTreeMap<&'static str, CommandInfo>> = OnceLock::new();
     ALL.get_or_init(|| {
-        COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line).collect()
+        let listed = COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line);
+        listed.chain(commands().filter_map(|command| derive(&command.spec))).collect()
     })
+}
+
+/// Returns the name and the metadata of a command whose spec describes its only key.
+fn derive(spec: &Spec) -> Option<(&'static str, CommandInfo)> {
+    let (category, mode) = if spec.writes() { ("write", "RW") } else { ("read", "RO") };
+    let group = if spec.group == "sorted-set" { "sortedset" } else { spec.group };
+    let speed = if spec.flags.contains(&"fast") { "fast" } else { "slow" };
+    let key = KeySpec {
+        begin: BeginSearch::Index(1),
+        find: FindKeys::Range { last: 0, step: 1, limit: 0 },
+        flags: [&[mode], spec.key_flags?].concat(),
+    };
+    let info = CommandInfo {
+        arity: spec.arity.into(),
+        flags: spec.flags.to_vec(),
+        positions: [1, 1, 1],
+        categories: vec![category, group, speed],
+        tips: spec.tips.to_vec(),
+        keys: vec![key],
+    };
+    Some((spec.name, info))
 }
 
 /// Returns a command's metadata. A subcommand is named like `object|encoding`.
@@ -132,7 +157,8 @@ fn parse_line(line: &'static str) -> Option<(&'static str, CommandInfo)> {
     let mut next_column = || Some(columns.next()?.split_whitespace().collect::<Tokens>());
     let flags = next_column()?;
     let positions = next_column()?.iter().map(|number| number.parse().ok()).collect::<Option<Vec<i64>>>()?;
-    let (categories, tips) = (next_column()?, next_column()?);
+    let categories = next_column()?.iter().map(|name| name.strip_prefix('@')).collect::<Option<_>>()?;
+    let tips = next_column()?;
     let specs = columns.next()?.split("; ").filter(|key_spec| !key_spec.is_empty());
     let keys = specs.map(parse_key_spec).collect::<Option<_>>()?;
     Some((name, CommandInfo { arity, flags, positions: positions.try_into().ok()?, categories, tips, keys }))

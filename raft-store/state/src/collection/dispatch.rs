@@ -26,22 +26,16 @@ pub struct CollectionCommand {
     /// The lower-case name. It is persisted in the Raft log.
     pub name: &'static str,
     handler: Handler,
+    work: Work,
     /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
     /// Whether the command sets or returns field deadlines; see [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
-    /// How the command may increase memory use, if it is a write.
-    growth: Growth,
     /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
     /// for a missing key.
     checks_type_first: fn(&[Bytes]) -> bool,
     /// Returns `true` if the arguments are known to be valid, which saves the dry run.
     accepts: fn(&[Bytes]) -> bool,
-    /// The most passes that the command makes over its collection. Visiting an element that it returns or removes does
-    /// not count.
-    scans: usize,
-    /// The work that the command may do whatever its collection is, in bytes.
-    fixed_work_bytes: usize,
     /// For a read that returns consecutive elements, the function that finds them.
     selector: Option<Selector>,
 }
@@ -55,20 +49,71 @@ pub enum ImplicitArgument {
     WallClock,
 }
 
-/// The read-only or mutating function that implements a command. It receives the arguments after the key.
-/// Stored data that the command returns or duplicates is charged to the budget.
 #[derive(Debug)]
-pub(super) enum Handler {
-    ReadHash(fn(&Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteHash(fn(&mut Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    ReadList(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteList(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    ReadSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteSet(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    ReadZset(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteZset(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    ReadStream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+enum Handler {
+    Read(Reader),
+    Write(Writer, Growth, Event),
+}
+
+/// The function that implements a read. It receives the arguments after the key, and charges the stored data that it
+/// returns or duplicates to the budget.
+#[derive(Debug)]
+pub(super) enum Reader {
+    Hash(fn(&Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    List(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Set(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Zset(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Stream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+}
+
+/// Like [`Reader`], for a write.
+#[derive(Debug)]
+pub(super) enum Writer {
+    Hash(fn(&mut Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    List(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Set(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Zset(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    Stream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+}
+
+/// The most work of a command, apart from visiting the elements that it receives, returns or removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    /// The request, the reply budget or the removed elements limit all of the work.
+    Limited,
+    /// One addition of decimal numbers.
+    Decimal,
+    /// One pass over the collection.
+    Scan,
+    /// A distance for each element, which takes as long as several passes.
+    Distances,
+}
+
+/// The keyspace events of a write that has changed its collection, with Redis's names.
+#[derive(Debug)]
+pub(super) enum Event {
+    None,
+    /// One event with the name of the command.
+    Own,
+    Named(&'static str),
+    ByArguments(fn(&[Bytes]) -> &'static [&'static str]),
+}
+
+/// Returns the row of a command that only reads.
+pub(super) const fn read(name: &'static str, reader: Reader, work: Work) -> CollectionCommand {
+    CollectionCommand::new(name, Handler::Read(reader), work)
+}
+
+/// Returns the row of a command that may modify its collection. Commands that drain a queue must not have
+/// [`Growth::Data`], so that clients can still use them when memory is full.
+pub(super) const fn write(
+    name: &'static str,
+    writer: Writer,
+    work: Work,
+    growth: Growth,
+    event: Event,
+) -> CollectionCommand {
+    CollectionCommand::new(name, Handler::Write(writer, growth, event), work)
 }
 
 const FAMILIES: [&[CollectionCommand]; 10] = [
@@ -85,30 +130,17 @@ const FAMILIES: [&[CollectionCommand]; 10] = [
 ];
 
 impl CollectionCommand {
-    pub(super) const fn new(name: &'static str, handler: Handler) -> Self {
+    const fn new(name: &'static str, handler: Handler, work: Work) -> Self {
         Self {
             name,
             handler,
+            work,
             implicit_argument: None,
             uses_group_time: false,
-            growth: Growth::Data,
             checks_type_first: |_| false,
             accepts: |_| false,
-            scans: 0,
-            fixed_work_bytes: 0,
             selector: None,
         }
-    }
-
-    /// Marks a write as allowed when memory is full, so that clients can still drain a queue.
-    pub(super) const fn non_growing(self) -> Self {
-        Self { growth: Growth::None, ..self }
-    }
-
-    /// Marks a command with which consumers drain a stream. It adds pending entries, so it does need memory.
-    /// The same holds for a command that lets fields expire.
-    pub(super) const fn consuming(self) -> Self {
-        Self { growth: Growth::Metadata, ..self }
     }
 
     pub(super) const fn with_seed(self) -> Self {
@@ -132,19 +164,6 @@ impl CollectionCommand {
         Self { accepts, ..self }
     }
 
-    pub(super) const fn scanning(self) -> Self {
-        Self { scans: 1, ..self }
-    }
-
-    /// Marks a command that computes a distance for each element, which takes as long as several passes.
-    pub(super) const fn scanning_positions(self) -> Self {
-        Self { scans: 4, ..self }
-    }
-
-    pub(super) const fn adds_decimals(self) -> Self {
-        Self { fixed_work_bytes: DECIMAL_WORK_BYTES, ..self }
-    }
-
     pub(super) const fn selects(self, selector: Selector) -> Self {
         Self { selector: Some(selector), ..self }
     }
@@ -154,42 +173,57 @@ impl CollectionCommand {
         self.selector.is_some()
     }
 
-    /// Looks up a command by its lower-case name.
-    pub fn find(name: &[u8]) -> Option<&'static Self> {
-        FAMILIES.into_iter().flatten().find(|command| command.name.as_bytes() == name)
+    /// Looks up a command by its lower-case name. It is `const`, so that the rows of Redis commands can be resolved at
+    /// compile time.
+    pub const fn find(name: &[u8]) -> Option<&'static Self> {
+        let mut families: &[&[Self]] = &FAMILIES;
+        while let [family, other_families @ ..] = families {
+            let mut commands = *family;
+            while let [command, others @ ..] = commands {
+                if are_equal(command.name.as_bytes(), name) {
+                    return Some(command);
+                }
+                commands = others;
+            }
+            families = other_families;
+        }
+        None
     }
 
     /// Returns the collection type that the command operates on.
     pub fn kind(&self) -> CollectionKind {
         match self.handler {
-            Handler::ReadHash(_) | Handler::WriteHash(_) => CollectionKind::Hash,
-            Handler::ReadList(_) | Handler::WriteList(_) => CollectionKind::List,
-            Handler::ReadSet(_) | Handler::WriteSet(_) => CollectionKind::Set,
-            Handler::ReadZset(_) | Handler::WriteZset(_) => CollectionKind::SortedSet,
-            Handler::ReadStream(_) | Handler::WriteStream(_) => CollectionKind::Stream,
+            Handler::Read(Reader::Hash(_)) | Handler::Write(Writer::Hash(_), ..) => CollectionKind::Hash,
+            Handler::Read(Reader::List(_)) | Handler::Write(Writer::List(_), ..) => CollectionKind::List,
+            Handler::Read(Reader::Set(_)) | Handler::Write(Writer::Set(_), ..) => CollectionKind::Set,
+            Handler::Read(Reader::Zset(_)) | Handler::Write(Writer::Zset(_), ..) => CollectionKind::SortedSet,
+            Handler::Read(Reader::Stream(_)) | Handler::Write(Writer::Stream(_), ..) => {
+                CollectionKind::Stream
+            }
         }
     }
 
     /// Returns how the command may increase memory use.
-    pub fn growth(&self) -> Growth {
-        if self.is_write() { self.growth } else { Growth::None }
+    pub const fn growth(&self) -> Growth {
+        if let Handler::Write(_, growth, _) = self.handler { growth } else { Growth::None }
     }
 
     /// Returns whether the command may modify the collection.
-    pub fn is_write(&self) -> bool {
-        match self.handler {
-            Handler::WriteHash(_)
-            | Handler::WriteList(_)
-            | Handler::WriteSet(_)
-            | Handler::WriteZset(_)
-            | Handler::WriteStream(_) => true,
-            Handler::ReadHash(_)
-            | Handler::ReadList(_)
-            | Handler::ReadSet(_)
-            | Handler::ReadZset(_)
-            | Handler::ReadStream(_) => false,
-        }
+    pub const fn is_write(&self) -> bool {
+        matches!(self.handler, Handler::Write(..))
     }
+}
+
+/// Compares two names. `==` on slices is not available in a `const fn`.
+const fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    if one.len() != other.len() {
+        return false;
+    }
+    let mut at = 0;
+    while at < one.len() && one[at] == other[at] {
+        at += 1;
+    }
+    at == one.len()
 }
 
 impl PartialEq for CollectionCommand {
@@ -242,13 +276,14 @@ impl CollectionCall {
         let Some(collection) = collection else {
             return self.execute_read(Some(&self.command.kind().empty()), budget);
         };
+        let Handler::Read(reader) = &self.command.handler else { return Err(Rejection::WrongType) };
         let arguments = &self.arguments[..];
-        match (&self.command.handler, collection) {
-            (Handler::ReadHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Handler::ReadList(run), Collection::List(list)) => run(list, arguments, budget),
-            (Handler::ReadSet(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Handler::ReadZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Handler::ReadStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+        match (reader, collection) {
+            (Reader::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Reader::List(run), Collection::List(list)) => run(list, arguments, budget),
+            (Reader::Set(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Reader::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Reader::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
             _ => Err(Rejection::WrongType),
         }
     }
@@ -259,7 +294,8 @@ impl CollectionCall {
         collection: &Collection,
         stored_bytes: usize,
     ) -> Option<CollectionReply> {
-        let may_take_long = self.command.scans > 0 && stored_bytes > HEAVY_READ_BYTES;
+        let may_take_long =
+            matches!(self.command.work, Work::Scan | Work::Distances) && stored_bytes > HEAVY_READ_BYTES;
         if may_take_long || self.arguments.len() > HEAVY_READ_ARGUMENTS {
             return None;
         }
@@ -278,13 +314,16 @@ impl CollectionCall {
     /// The same as [`Self::execute_read`]. The collection is then unchanged.
     pub fn execute(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandResult {
         let arguments = &self.arguments[..];
-        match (&self.command.handler, &mut *collection) {
-            (Handler::WriteHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Handler::WriteList(run), Collection::List(list)) => run(list, arguments, budget),
-            (Handler::WriteSet(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Handler::WriteZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Handler::WriteStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
-            _ => self.execute_read(Some(collection), budget),
+        let Handler::Write(writer, ..) = &self.command.handler else {
+            return self.execute_read(Some(collection), budget);
+        };
+        match (writer, collection) {
+            (Writer::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Writer::List(run), Collection::List(list)) => run(list, arguments, budget),
+            (Writer::Set(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Writer::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Writer::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            _ => Err(Rejection::WrongType),
         }
     }
 
@@ -313,9 +352,22 @@ impl CollectionCall {
 
     /// Returns the most work of the call. `scan_bytes` returns that of one pass over the collection.
     pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
-        match self.command.scans {
-            0 => self.command.fixed_work_bytes,
-            scans => scan_bytes().saturating_mul(scans),
+        match self.command.work {
+            Work::Limited => 0,
+            Work::Decimal => DECIMAL_WORK_BYTES,
+            Work::Scan => scan_bytes(),
+            Work::Distances => scan_bytes().saturating_mul(4),
+        }
+    }
+
+    /// Returns the names of the keyspace events that the call emits if it changes the collection.
+    pub(crate) fn events(&self) -> &'static [&'static str] {
+        let Handler::Write(.., event) = &self.command.handler else { return &[] };
+        match event {
+            Event::None => &[],
+            Event::Own => std::slice::from_ref(&self.command.name),
+            Event::Named(name) => std::slice::from_ref(name),
+            Event::ByArguments(events) => events(&self.arguments),
         }
     }
 

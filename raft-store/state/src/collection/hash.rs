@@ -4,33 +4,34 @@ use bytes::Bytes;
 use quorate_base::integer::parse_integer;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, Hash, NameAndValue};
 use crate::decimal;
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("hset", Handler::WriteHash(hset)).accepts(are_pairs),
-    CollectionCommand::new("hmset", Handler::WriteHash(hmset)).accepts(are_pairs),
-    CollectionCommand::new("hsetnx", Handler::WriteHash(hsetnx)),
-    CollectionCommand::new("hdel", Handler::WriteHash(hdel)).non_growing(),
-    CollectionCommand::new("hincrby", Handler::WriteHash(hincrby)),
-    CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)).adds_decimals(),
-    CollectionCommand::new("hget", Handler::ReadHash(hget)),
-    CollectionCommand::new("hmget", Handler::ReadHash(hmget)),
-    CollectionCommand::new("hgetall", Handler::ReadHash(hgetall))
+    write("hset", Writer::Hash(hset), Work::Limited, Growth::Data, Event::Own).accepts(are_pairs),
+    write("hmset", Writer::Hash(hmset), Work::Limited, Growth::Data, Event::Named("hset")).accepts(are_pairs),
+    write("hsetnx", Writer::Hash(hsetnx), Work::Limited, Growth::Data, Event::Named("hset")),
+    write("hdel", Writer::Hash(hdel), Work::Limited, Growth::None, Event::Own),
+    write("hincrby", Writer::Hash(hincrby), Work::Limited, Growth::Data, Event::Own),
+    write("hincrbyfloat", Writer::Hash(hincrbyfloat), Work::Decimal, Growth::Data, Event::Own),
+    read("hget", Reader::Hash(hget), Work::Limited),
+    read("hmget", Reader::Hash(hmget), Work::Limited),
+    read("hgetall", Reader::Hash(hgetall), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Pairs))),
-    CollectionCommand::new("hkeys", Handler::ReadHash(hkeys))
+    read("hkeys", Reader::Hash(hkeys), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Names))),
-    CollectionCommand::new("hvals", Handler::ReadHash(hvals))
+    read("hvals", Reader::Hash(hvals), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Values))),
-    CollectionCommand::new("hlen", Handler::ReadHash(hlen)),
-    CollectionCommand::new("hstrlen", Handler::ReadHash(hstrlen)),
-    CollectionCommand::new("hexists", Handler::ReadHash(hexists)),
-    CollectionCommand::new("hrandfield", Handler::ReadHash(hrandfield)).with_seed(),
-    CollectionCommand::new("hscan", Handler::ReadHash(hscan)).scanning(),
+    read("hlen", Reader::Hash(hlen), Work::Limited),
+    read("hstrlen", Reader::Hash(hstrlen), Work::Limited),
+    read("hexists", Reader::Hash(hexists), Work::Limited),
+    read("hrandfield", Reader::Hash(hrandfield), Work::Limited).with_seed(),
+    read("hscan", Reader::Hash(hscan), Work::Scan),
 ];
 
 fn hset(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

@@ -9,19 +9,29 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::arguments::{integer, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
 use super::hash::value_of;
-use super::{CollectionCall, CollectionReply, Hash};
+use super::{CollectionReply, Hash};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("hexpire", Handler::WriteHash(hexpire)).with_group_time().consuming(),
-    CollectionCommand::new("hgetex", Handler::WriteHash(hgetex)).with_group_time().consuming(),
-    CollectionCommand::new("hsetex", Handler::WriteHash(hsetex)).with_group_time(),
-    CollectionCommand::new("hpersist", Handler::WriteHash(hpersist)).non_growing(),
-    CollectionCommand::new("hgetdel", Handler::WriteHash(hgetdel)).non_growing(),
-    CollectionCommand::new("hdeadlines", Handler::ReadHash(hdeadlines)).with_group_time(),
+    write(
+        "hexpire",
+        Writer::Hash(hexpire),
+        Work::Limited,
+        Growth::Metadata,
+        Event::ByArguments(expiry_events),
+    )
+    .with_group_time(),
+    write("hgetex", Writer::Hash(hgetex), Work::Limited, Growth::Metadata, Event::ByArguments(expiry_events))
+        .with_group_time(),
+    write("hsetex", Writer::Hash(hsetex), Work::Limited, Growth::Data, Event::ByArguments(hsetex_events))
+        .with_group_time(),
+    write("hpersist", Writer::Hash(hpersist), Work::Limited, Growth::None, Event::Own),
+    write("hgetdel", Writer::Hash(hgetdel), Work::Limited, Growth::None, Event::Named("hdel")),
+    read("hdeadlines", Reader::Hash(hdeadlines), Work::Limited).with_group_time(),
 ];
 
 /// Redis's replies for one field.
@@ -60,15 +70,21 @@ impl FieldExpiry {
     }
 }
 
-impl CollectionCall {
-    /// Returns Redis's keyspace event for what `hexpire`, `hgetex` or `hsetex` does to the deadlines, if there is one.
-    pub(crate) fn field_expiry_event(&self) -> Option<&'static str> {
-        match FieldExpiry::parse(self.arguments.first()?).ok()? {
-            FieldExpiry::Keep => None,
-            FieldExpiry::Persist => (self.command.name == "hgetex").then_some("hpersist"),
-            FieldExpiry::Delete => Some("hdel"),
-            FieldExpiry::AfterMs(_) => Some("hexpire"),
-        }
+/// Returns the keyspace event for the expiry in the first argument.
+fn expiry_events(arguments: &[Bytes]) -> &'static [&'static str] {
+    match arguments.first().map(|expiry| FieldExpiry::parse(expiry)) {
+        Some(Ok(FieldExpiry::Persist)) => &["hpersist"],
+        Some(Ok(FieldExpiry::Delete)) => &["hdel"],
+        Some(Ok(FieldExpiry::AfterMs(_))) => &["hexpire"],
+        _ => &[],
+    }
+}
+
+fn hsetex_events(arguments: &[Bytes]) -> &'static [&'static str] {
+    match arguments.first().map(|expiry| FieldExpiry::parse(expiry)) {
+        Some(Ok(FieldExpiry::Delete)) => &["hset", "hdel"],
+        Some(Ok(FieldExpiry::AfterMs(_))) => &["hset", "hexpire"],
+        _ => &["hset"],
     }
 }
 

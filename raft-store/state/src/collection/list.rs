@@ -9,27 +9,28 @@ use super::arguments::{
     arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,
     redis_error, syntax_error,
 };
-use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
 use super::selection::{Projection, Selection};
 use super::{Collection, CollectionReply, PagedList};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("lpush", Handler::WriteList(lpush)).accepts(|_| true),
-    CollectionCommand::new("rpush", Handler::WriteList(rpush)).accepts(|_| true),
-    CollectionCommand::new("lpushx", Handler::WriteList(lpushx)),
-    CollectionCommand::new("rpushx", Handler::WriteList(rpushx)),
-    CollectionCommand::new("lpop", Handler::WriteList(lpop)).non_growing(),
-    CollectionCommand::new("rpop", Handler::WriteList(rpop)).non_growing(),
-    CollectionCommand::new("lset", Handler::WriteList(lset)),
-    CollectionCommand::new("lrem", Handler::WriteList(lrem)).scanning().non_growing(),
-    CollectionCommand::new("ltrim", Handler::WriteList(ltrim)).non_growing(),
-    CollectionCommand::new("linsert", Handler::WriteList(linsert)).scanning(),
-    CollectionCommand::new("llen", Handler::ReadList(llen)),
-    CollectionCommand::new("lindex", Handler::ReadList(lindex)),
-    CollectionCommand::new("lrange", Handler::ReadList(lrange)).selects(select_range),
-    CollectionCommand::new("lpos", Handler::ReadList(lpos)).scanning(),
+    write("lpush", Writer::List(lpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("rpush", Writer::List(rpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("lpushx", Writer::List(lpushx), Work::Limited, Growth::Data, Event::Named("lpush")),
+    write("rpushx", Writer::List(rpushx), Work::Limited, Growth::Data, Event::Named("rpush")),
+    write("lpop", Writer::List(lpop), Work::Limited, Growth::None, Event::Own),
+    write("rpop", Writer::List(rpop), Work::Limited, Growth::None, Event::Own),
+    write("lset", Writer::List(lset), Work::Limited, Growth::Data, Event::Own),
+    write("lrem", Writer::List(lrem), Work::Scan, Growth::None, Event::Own),
+    write("ltrim", Writer::List(ltrim), Work::Limited, Growth::None, Event::Own),
+    write("linsert", Writer::List(linsert), Work::Scan, Growth::Data, Event::Own),
+    read("llen", Reader::List(llen), Work::Limited),
+    read("lindex", Reader::List(lindex), Work::Limited),
+    read("lrange", Reader::List(lrange), Work::Limited).selects(select_range),
+    read("lpos", Reader::List(lpos), Work::Scan),
 ];
 
 fn lpush(list: &mut PagedList, elements: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

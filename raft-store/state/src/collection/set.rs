@@ -4,22 +4,23 @@ use bytes::Bytes;
 use quorate_base::integer::parse_integer;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, hash};
+use crate::growth::Growth;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("sadd", Handler::WriteSet(sadd)).accepts(|_| true),
-    CollectionCommand::new("srem", Handler::WriteSet(srem)).non_growing(),
-    CollectionCommand::new("spop", Handler::WriteSet(spop)).with_seed().non_growing(),
-    CollectionCommand::new("scard", Handler::ReadSet(scard)),
-    CollectionCommand::new("sismember", Handler::ReadSet(sismember)),
-    CollectionCommand::new("smismember", Handler::ReadSet(smismember)),
-    CollectionCommand::new("smembers", Handler::ReadSet(smembers))
+    write("sadd", Writer::Set(sadd), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("srem", Writer::Set(srem), Work::Limited, Growth::None, Event::Own),
+    write("spop", Writer::Set(spop), Work::Limited, Growth::None, Event::Own).with_seed(),
+    read("scard", Reader::Set(scard), Work::Limited),
+    read("sismember", Reader::Set(sismember), Work::Limited),
+    read("smismember", Reader::Set(smismember), Work::Limited),
+    read("smembers", Reader::Set(smembers), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Names))),
-    CollectionCommand::new("srandmember", Handler::ReadSet(srandmember)).with_seed(),
-    CollectionCommand::new("sscan", Handler::ReadSet(sscan)).scanning(),
+    read("srandmember", Reader::Set(srandmember), Work::Limited).with_seed(),
+    read("sscan", Reader::Set(sscan), Work::Scan),
 ];
 
 /// The most members of a set with the `intset` encoding, as in Redis.

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use quorate_base::key::check_user_key;
+use quorate_state::collection::CollectionCommand;
 
 use super::args::read_keys;
 use crate::plan::{Context, Plan, Planner};
@@ -19,6 +20,11 @@ pub struct Spec {
     pub flags: &'static [&'static str],
     /// The positions of the command's key arguments.
     pub keys: KeyPositions,
+    /// Redis's flags for the only key, such as `access`. If `None`, `COMMAND INFO` does not follow from this spec, and the
+    /// server has it in a table.
+    pub key_flags: Option<&'static [&'static str]>,
+    /// Redis's command tips, if there are `key_flags`.
+    pub tips: &'static [&'static str],
     /// The command's documentation group, such as `string`, `generic` or `bitmap`.
     pub group: &'static str,
     /// The Redis version that introduced the command.
@@ -183,6 +189,8 @@ impl Spec {
             arity,
             flags,
             keys,
+            key_flags: None,
+            tips: &[],
             group,
             since: "",
             summary: "",
@@ -226,12 +234,12 @@ impl Spec {
 
     /// Creates a data command from this spec and a planner.
     pub const fn planned_by(self, planner: Planner) -> DataCommand {
-        DataCommand { spec: self.needs(Permission::Data), planner: Some(planner) }
+        DataCommand { spec: self.needs(Permission::Data), planning: Planning::Planner(planner) }
     }
 
-    /// Creates a data command that the store's collection command of the same name implements.
-    pub const fn on_collection(self) -> DataCommand {
-        DataCommand { spec: self.needs(Permission::Data), planner: None }
+    /// Creates a data command whose arguments go unchanged to a collection command of the store.
+    pub(super) const fn on_collection(self, stored: &'static CollectionCommand) -> DataCommand {
+        DataCommand { spec: self.needs(Permission::Data), planning: Planning::Stored(stored) }
     }
 
     /// Returns whether the command has this name, in upper or lower case.
@@ -283,11 +291,27 @@ impl Spec {
 pub struct DataCommand {
     /// The description of the command.
     pub spec: Spec,
-    /// Converts the arguments into a plan. `None` if the store has a collection command of this name.
-    planner: Option<Planner>,
+    planning: Planning,
+}
+
+/// How the arguments of a data command become a plan.
+#[derive(Debug, Clone, Copy)]
+enum Planning {
+    Planner(Planner),
+    Stored(&'static CollectionCommand),
 }
 
 impl DataCommand {
+    /// See [`Spec::differs`].
+    pub(super) const fn differs(self, difference: &'static str) -> Self {
+        Self { spec: self.spec.differs(difference), ..self }
+    }
+
+    /// Sets the planner of a collection command whose arguments or reply differ from those in the store.
+    pub(super) const fn planned_by(self, planner: Planner) -> Self {
+        self.spec.planned_by(planner)
+    }
+
     /// Converts the command's arguments into a plan.
     ///
     /// # Errors
@@ -309,9 +333,9 @@ impl DataCommand {
     }
 
     fn run_planner(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {
-        match self.planner {
-            Some(planner) => planner(context, args),
-            None => super::collections::plan(self.spec.name, context, args),
+        match self.planning {
+            Planning::Planner(planner) => planner(context, args),
+            Planning::Stored(stored) => super::collections::plan_stored(stored, context, args),
         }
     }
 }

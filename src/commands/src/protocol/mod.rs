@@ -16,7 +16,7 @@ pub enum Value {
     Simple(&'static str),
     /// A reply that another node has already encoded for this connection.
     Encoded(Bytes),
-    /// A status returned by a script.
+    /// A status that is not a constant, such as one returned by a script.
     Status(String),
     /// An error that begins with its code, such as `ERR syntax error`.
     Error(String),

@@ -12,8 +12,17 @@ fn keys(line: &str) -> Option<Vec<String>> {
 #[test]
 fn every_line_parses() {
     let lines = COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).count();
-    assert_eq!(all().len(), lines);
-    assert!(all().values().flat_map(|info| &info.categories).all(|name| CATEGORIES.contains(&&name[1..])));
+    let derived = commands().filter(|command| command.spec.key_flags.is_some()).count();
+    assert_eq!(all().len(), lines + derived);
+    assert!(all().values().flat_map(|info| &info.categories).all(|name| CATEGORIES.contains(name)));
+}
+
+#[test]
+fn derived_command_info_matches_redis() {
+    for line in include_str!("recorded.tsv").lines().filter(|line| !line.starts_with('#')) {
+        let (name, recorded) = parse_line(line).unwrap();
+        assert_eq!(by_name(name), Some(&recorded), "{name}");
+    }
 }
 
 #[test]

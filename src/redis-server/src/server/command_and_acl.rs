@@ -65,7 +65,7 @@ fn details(spec: &'static Spec) -> Value {
         first,
         last,
         step,
-        simple_string_set(&info.categories),
+        Value::Set(info.categories.iter().map(|name| Value::Status(format!("@{name}"))).collect()),
         Value::Set(info.tips.iter().map(|tip| Value::text(tip)).collect()),
         Value::Set(info.keys.iter().map(key_spec_value).collect()),
         Value::Set(spec.subcommands.iter().map(details).collect()),
@@ -179,9 +179,8 @@ fn list(filter: &[Bytes]) -> Value {
 fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
     let category = command_info::CATEGORIES.iter().find(|known| is_keyword(category, known))?;
     let names = command_table::all_specs().map(|spec| spec.name);
-    let is_in = |name: &&str| {
-        command_info::by_name(name).is_some_and(|info| info.categories.iter().any(|of| of[1..] == **category))
-    };
+    let is_in =
+        |name: &&str| command_info::by_name(name).is_some_and(|info| info.categories.contains(category));
     Some(names.filter(is_in).collect())
 }
 

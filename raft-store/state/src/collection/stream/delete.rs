@@ -9,15 +9,16 @@ use super::group_tables::{GroupId, PendingChanges};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, redis_error, syntax_error};
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Event, Work, Writer, write};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xdelex", Handler::WriteStream(xdelex)).checks_type_first(|_| true).non_growing(),
-    CollectionCommand::new("xackdel", Handler::WriteStream(xackdel))
-        .checks_type_first(|_| true)
-        .non_growing(),
+    write("xdelex", Writer::Stream(xdelex), Work::Limited, Growth::None, Event::Named("xdel"))
+        .checks_type_first(|_| true),
+    write("xackdel", Writer::Stream(xackdel), Work::Limited, Growth::None, Event::Named("xdel"))
+        .checks_type_first(|_| true),
 ];
 
 /// The reply for an ID that is not in the stream or, for `XACKDEL`, is not pending in the group.

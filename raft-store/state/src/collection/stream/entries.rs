@@ -6,26 +6,29 @@ use bytes::Bytes;
 
 use super::{EntryStream, StreamEntry, StreamId};
 use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{
+    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+};
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
 /// ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xadd", Handler::WriteStream(xadd)).with_wall_clock(),
-    CollectionCommand::new("xdel", Handler::WriteStream(xdel)).non_growing(),
-    CollectionCommand::new("xtrim", Handler::WriteStream(xtrim)).non_growing(),
-    CollectionCommand::new("xsetid", Handler::WriteStream(xsetid)),
-    CollectionCommand::new("xlen", Handler::ReadStream(xlen)),
-    CollectionCommand::new("xrange", Handler::ReadStream(xrange))
+    write("xadd", Writer::Stream(xadd), Work::Limited, Growth::Data, Event::Own).with_wall_clock(),
+    write("xdel", Writer::Stream(xdel), Work::Limited, Growth::None, Event::Own),
+    write("xtrim", Writer::Stream(xtrim), Work::Limited, Growth::None, Event::Own),
+    write("xsetid", Writer::Stream(xsetid), Work::Limited, Growth::Data, Event::Own),
+    read("xlen", Reader::Stream(xlen), Work::Limited),
+    read("xrange", Reader::Stream(xrange), Work::Limited)
         .selects(|stream, arguments| select_range(stream, arguments, false)),
-    CollectionCommand::new("xrevrange", Handler::ReadStream(xrevrange))
+    read("xrevrange", Reader::Stream(xrevrange), Work::Limited)
         .selects(|stream, arguments| select_range(stream, arguments, true)),
-    CollectionCommand::new("xread", Handler::ReadStream(xread)).checks_type_first(|_| true),
-    CollectionCommand::new("xlast", Handler::ReadStream(xlast)),
+    read("xread", Reader::Stream(xread), Work::Limited).checks_type_first(|_| true),
+    read("xlast", Reader::Stream(xlast), Work::Limited),
 ];
 
 /// The bytes that an entry id is charged in a reply: the length of a typical id as text.

@@ -9,24 +9,26 @@ use super::group_tables::{ConsumerGroup, ConsumerTimes, GroupId, PendingChanges,
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{
+    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xgroup", Handler::WriteStream(xgroup))
+    write("xgroup", Writer::Stream(xgroup), Work::Limited, Growth::Data, Event::ByArguments(xgroup_events))
         .checks_type_first(has_valid_options)
         .with_wall_clock(),
-    CollectionCommand::new("xreadgroup", Handler::WriteStream(xreadgroup)).with_wall_clock().consuming(),
-    CollectionCommand::new("xidle", Handler::ReadStream(xidle)),
-    CollectionCommand::new("xack", Handler::WriteStream(xack)).non_growing(),
-    CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)).with_wall_clock().consuming(),
-    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim))
-        .scanning()
-        .with_wall_clock()
-        .consuming(),
-    CollectionCommand::new("xpending", Handler::ReadStream(xpending)).scanning().with_wall_clock(),
+    write("xreadgroup", Writer::Stream(xreadgroup), Work::Limited, Growth::Metadata, Event::None)
+        .with_wall_clock(),
+    read("xidle", Reader::Stream(xidle), Work::Limited),
+    write("xack", Writer::Stream(xack), Work::Limited, Growth::None, Event::None),
+    write("xclaim", Writer::Stream(xclaim), Work::Limited, Growth::Metadata, Event::None).with_wall_clock(),
+    write("xautoclaim", Writer::Stream(xautoclaim), Work::Scan, Growth::Metadata, Event::None)
+        .with_wall_clock(),
+    read("xpending", Reader::Stream(xpending), Work::Scan).with_wall_clock(),
 ];
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
@@ -51,6 +53,16 @@ pub(crate) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Rejection {
     let message =
         format!("unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.");
     Rejection::InvalidArgument(message.into())
+}
+
+fn xgroup_events(arguments: &[Bytes]) -> &'static [&'static str] {
+    match arguments.first().map(|subcommand| subcommand.to_ascii_lowercase()).as_deref() {
+        Some(b"create") => &["xgroup-create"],
+        Some(b"createconsumer") => &["xgroup-createconsumer"],
+        Some(b"delconsumer") => &["xgroup-delconsumer"],
+        Some(b"destroy") => &["xgroup-destroy"],
+        _ => &["xgroup-setid"],
+    }
 }
 
 fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

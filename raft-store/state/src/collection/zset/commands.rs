@@ -9,42 +9,45 @@ use crate::collection::arguments::{
     parse_score_bound, positive, redis_error, syntax_error,
 };
 use crate::collection::dict::Update;
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{
+    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+};
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply, Dict, SortedSet, hash};
+use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("zadd", Handler::WriteZset(zadd)).accepts(are_scores_valid),
-    CollectionCommand::new("zincrby", Handler::WriteZset(zincrby)),
-    CollectionCommand::new("zrem", Handler::WriteZset(zrem)).non_growing(),
-    CollectionCommand::new("zremrangebyrank", Handler::WriteZset(zremrangebyrank)).non_growing(),
-    CollectionCommand::new("zremrangebyscore", Handler::WriteZset(zremrangebyscore)).non_growing(),
-    CollectionCommand::new("zremrangebylex", Handler::WriteZset(zremrangebylex)).non_growing(),
-    CollectionCommand::new("zpopmin", Handler::WriteZset(zpopmin)).non_growing(),
-    CollectionCommand::new("zpopmax", Handler::WriteZset(zpopmax)).non_growing(),
-    CollectionCommand::new("zcard", Handler::ReadZset(zcard)),
-    CollectionCommand::new("zscore", Handler::ReadZset(zscore)),
-    CollectionCommand::new("zmscore", Handler::ReadZset(zmscore)),
-    CollectionCommand::new("zcount", Handler::ReadZset(zcount)),
-    CollectionCommand::new("zlexcount", Handler::ReadZset(zlexcount)),
-    CollectionCommand::new("zrank", Handler::ReadZset(zrank)),
-    CollectionCommand::new("zrevrank", Handler::ReadZset(zrevrank)),
-    CollectionCommand::new("zrange", Handler::ReadZset(zrange))
+    write("zadd", Writer::Zset(zadd), Work::Limited, Growth::Data, Event::Own).accepts(are_scores_valid),
+    write("zincrby", Writer::Zset(zincrby), Work::Limited, Growth::Data, Event::Named("zincr")),
+    write("zrem", Writer::Zset(zrem), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebyrank", Writer::Zset(zremrangebyrank), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebyscore", Writer::Zset(zremrangebyscore), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebylex", Writer::Zset(zremrangebylex), Work::Limited, Growth::None, Event::Own),
+    write("zpopmin", Writer::Zset(zpopmin), Work::Limited, Growth::None, Event::Own),
+    write("zpopmax", Writer::Zset(zpopmax), Work::Limited, Growth::None, Event::Own),
+    read("zcard", Reader::Zset(zcard), Work::Limited),
+    read("zscore", Reader::Zset(zscore), Work::Limited),
+    read("zmscore", Reader::Zset(zmscore), Work::Limited),
+    read("zcount", Reader::Zset(zcount), Work::Limited),
+    read("zlexcount", Reader::Zset(zlexcount), Work::Limited),
+    read("zrank", Reader::Zset(zrank), Work::Limited),
+    read("zrevrank", Reader::Zset(zrevrank), Work::Limited),
+    read("zrange", Reader::Zset(zrange), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, false, true)),
-    CollectionCommand::new("zrevrange", Handler::ReadZset(zrevrange))
+    read("zrevrange", Reader::Zset(zrevrange), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, true, false)),
-    CollectionCommand::new("zrangebyscore", Handler::ReadZset(zrangebyscore))
+    read("zrangebyscore", Reader::Zset(zrangebyscore), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, false, false)),
-    CollectionCommand::new("zrevrangebyscore", Handler::ReadZset(zrevrangebyscore))
+    read("zrevrangebyscore", Reader::Zset(zrevrangebyscore), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, true, false)),
-    CollectionCommand::new("zrangebylex", Handler::ReadZset(zrangebylex))
+    read("zrangebylex", Reader::Zset(zrangebylex), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, false, false)),
-    CollectionCommand::new("zrevrangebylex", Handler::ReadZset(zrevrangebylex))
+    read("zrevrangebylex", Reader::Zset(zrevrangebylex), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, true, false)),
-    CollectionCommand::new("zrandmember", Handler::ReadZset(zrandmember)).with_seed(),
-    CollectionCommand::new("zscan", Handler::ReadZset(zscan)).scanning(),
+    read("zrandmember", Reader::Zset(zrandmember), Work::Limited).with_seed(),
+    read("zscan", Reader::Zset(zscan), Work::Scan),
 ];
 
 /// The options of `ZADD`.

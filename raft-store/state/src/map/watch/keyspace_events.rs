@@ -9,7 +9,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::CARRIED_EVENTS_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::collection::{CollectionCall, CollectionKind};
+use crate::collection::CollectionKind;
 use crate::command::{Command, Content, Expiry, Notify, Set, SetRange};
 use crate::map::{KeyLocation, KeyRef, KeyView};
 
@@ -200,12 +200,7 @@ impl KeyEvents {
             Command::Store(store) => self.emit(&store.to, generic, "del"),
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
-                if let Some(name) = event_name(&on.call) {
-                    self.emit(&on.key, class, name);
-                }
-                if matches!(on.call.command.name, "hexpire" | "hgetex" | "hsetex")
-                    && let Some(name) = on.call.field_expiry_event()
-                {
+                for name in on.call.events() {
                     self.emit(&on.key, class, name);
                 }
                 if keys.visible(KeyLocation::of(&on.key)).is_none() {
@@ -244,33 +239,12 @@ impl KeyEvents {
     }
 }
 
-/// Returns Redis's event name for a collection command, or `None` if it emits no event.
-fn event_name(call: &CollectionCall) -> Option<&'static str> {
-    Some(match call.command.name {
-        "hmset" | "hsetnx" | "hsetex" => "hset",
-        "hgetdel" => "hdel",
-        "hexpire" | "hgetex" => return None,
-        "lpushx" => "lpush",
-        "rpushx" => "rpush",
-        "zincrby" => "zincr",
-        "xdelex" | "xackdel" => "xdel",
-        "xreadgroup" | "xclaim" | "xautoclaim" | "xack" => return None,
-        "xgroup" => match &call.arguments.first()?.to_ascii_lowercase()[..] {
-            b"create" => "xgroup-create",
-            b"createconsumer" => "xgroup-createconsumer",
-            b"delconsumer" => "xgroup-delconsumer",
-            b"destroy" => "xgroup-destroy",
-            _ => "xgroup-setid",
-        },
-        name => name,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::collection::CollectionCall;
     use crate::command::arbitrary::packed;
     use crate::command::{Condition, Delete, Expire, ExpireCondition, OnCollection};
     use crate::map::TtlMap;
@@ -343,6 +317,25 @@ mod tests {
         map.events().enable(true);
         apply(&mut map, 1, &[on_list("rpush", &["x"])]);
         assert_eq!(apply(&mut map, 2, &[Command::MoveElement(rotate)]), ["l:lpush l", "l:rpop l"]);
+    }
+
+    #[test]
+    fn field_expiry_events_depend_on_the_expiry() {
+        let mut map = TtlMap::owning_all();
+        apply(&mut map, 1, &[on_list("hset", &["a", "1", "b", "1", "c", "1"])]);
+        map.events().enable(true);
+        let cases: [(&str, &[&str], &[&str]); 7] = [
+            ("hsetex", &["persist", "always", "a", "2"], &["h:hset l"]),
+            ("hsetex", &["900", "always", "a", "3"], &["h:hset l", "h:hexpire l"]),
+            ("hgetex", &["persist", "a"], &["h:hpersist l"]),
+            ("hexpire", &["900", "always", "a"], &["h:hexpire l"]),
+            ("hexpire", &["0", "always", "a"], &["h:hdel l"]),
+            ("hsetex", &["0", "always", "b", "2"], &["h:hset l", "h:hdel l"]),
+            ("hgetdel", &["c"], &["h:hdel l", "g:del l"]),
+        ];
+        for (index, (name, arguments, expected)) in (2..).zip(cases) {
+            assert_eq!(apply(&mut map, index, &[on_list(name, arguments)]), expected, "{name} {arguments:?}");
+        }
     }
 
     #[test]

@@ -4,49 +4,52 @@ use bytes::Bytes;
 use quorate_state::collection::GeoPosition;
 
 use super::super::args::{PlanResult, at_least, is_keyword, rejected, syntax_error};
-use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
+use super::super::spec::{DataCommand, GROW, KeyPositions, Spec};
+use super::row::Cost::Slow;
+use super::row::Output::Stable;
+use super::row::{ACCESS, Row, UPDATE};
 use super::{plan, strings};
 use crate::plan::{Context, Plan, StepsPlan};
 use crate::protocol::Value;
 
 const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
 
+#[rustfmt::skip]
 pub(super) const COMMANDS: &[DataCommand] = &[
-    Spec::new("geo", "geoadd", -5, GROW, KeyPositions::ONE)
+    Row::new("geo", "geoadd", -5, Slow, &[UPDATE], Stable)
+        .stored_as("zadd")
         .docs("3.2.0", "O(log N) for each member", "Add or update members of a geospatial index.")
         .planned_by(geoadd),
-    Spec::new("geo", "geodist", -4, READ, KeyPositions::ONE)
-        .docs("3.2.0", "O(1)", "Get the distance between two members.")
-        .on_collection(),
-    Spec::new("geo", "geohash", -2, READ, KeyPositions::ONE)
-        .docs("3.2.0", "O(1) for each member", "Get the geohash strings of members.")
-        .on_collection(),
-    Spec::new("geo", "geopos", -2, READ, KeyPositions::ONE)
-        .docs("3.2.0", "O(1) for each member", "Get the longitude and latitude of members.")
-        .on_collection(),
-    Spec::new("geo", "geosearch", -7, READ, KeyPositions::ONE)
-        .docs("6.2.0", SEARCH, "Find members inside a circle or a box.")
-        .on_collection(),
+    Row::new("geo", "geodist", -4, Slow, &[ACCESS], Stable)
+        .docs("3.2.0", "O(1)", "Get the distance between two members."),
+    Row::new("geo", "geohash", -2, Slow, &[ACCESS], Stable)
+        .docs("3.2.0", "O(1) for each member", "Get the geohash strings of members."),
+    Row::new("geo", "geopos", -2, Slow, &[ACCESS], Stable)
+        .docs("3.2.0", "O(1) for each member", "Get the longitude and latitude of members."),
+    Row::new("geo", "geosearch", -7, Slow, &[ACCESS], Stable)
+        .docs("6.2.0", SEARCH, "Find members inside a circle or a box."),
     Spec::new("geo", "geosearchstore", -8, GROW, KeyPositions::TWO)
         .docs("6.2.0", SEARCH, "Store the members inside a circle or a box in another sorted set.")
         .planned_by(geosearchstore),
     Spec::new("geo", "georadius", -6, GROW, KeyPositions::ONE)
         .docs("3.2.0", SEARCH, "Find members within a radius of a position.")
         .planned_by(|context, args| georadius(context, "georadius", args)),
-    Spec::new("geo", "georadius_ro", -6, READ, KeyPositions::ONE)
+    Row::new("geo", "georadius_ro", -6, Slow, &[ACCESS], Stable)
+        .stored_as("geoquery")
         .docs("3.2.10", SEARCH, "Find members within a radius of a position (read-only).")
         .planned_by(|context, args| georadius(context, "georadius_ro", args)),
     Spec::new("geo", "georadiusbymember", -5, GROW, KeyPositions::ONE)
         .docs("3.2.0", SEARCH, "Find members within a radius of another member.")
         .planned_by(|context, args| georadius(context, "georadiusbymember", args)),
-    Spec::new("geo", "georadiusbymember_ro", -5, READ, KeyPositions::ONE)
+    Row::new("geo", "georadiusbymember_ro", -5, Slow, &[ACCESS], Stable)
+        .stored_as("geoquery")
         .docs("3.2.10", SEARCH, "Find members within a radius of another member (read-only).")
         .planned_by(|context, args| georadius(context, "georadiusbymember_ro", args)),
 ];
 
 /// The internal search step shared by the geo commands. Clients cannot call it.
 pub(super) const STEPS: &[DataCommand] =
-    &[Spec::new("geo", "geoquery", -3, READ, KeyPositions::ONE).on_collection()];
+    &[Row::new("geo", "geoquery", -3, Slow, &[ACCESS], Stable).docs("", SEARCH, "Search an area.")];
 
 fn geoadd(context: &Context, args: &[Bytes]) -> PlanResult {
     let is_option = |arg: &&Bytes| ["nx", "xx", "ch"].iter().any(|option| is_keyword(arg, option));

@@ -12,7 +12,10 @@ use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{PlanResult, at_least, integer, is_keyword, key, read_metadata, unexpected_reply};
 use super::super::expiry_time::ExpiryFormat;
-use super::super::spec::{DataCommand, GROW_FAST, KeyPositions, READ_FAST, Spec, WRITE_FAST};
+use super::super::spec::DataCommand;
+use super::row::Cost::Fast;
+use super::row::Output::{Stable, Varying};
+use super::row::{ACCESS, DELETE, Row, UPDATE};
 use super::{call, plan, to_value, wrong_type};
 use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
@@ -22,27 +25,33 @@ const CONVERTED: &str =
     "A timestamp is converted to a TTL once, using the wall clock of the node that receives the command.";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
-    Spec::new("hash", "hexpire", -6, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hexpire", -6, Fast, &[UPDATE], Stable)
         .docs("7.4.0", EACH_FIELD, "Set the time to live of hash fields in seconds.")
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::Ex, "hexpire")),
-    Spec::new("hash", "hpexpire", -6, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hpexpire", -6, Fast, &[UPDATE], Stable)
+        .stored_as("hexpire")
         .docs("7.4.0", EACH_FIELD, "Set the time to live of hash fields in milliseconds.")
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::Px, "hpexpire")),
-    Spec::new("hash", "hexpireat", -6, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hexpireat", -6, Fast, &[UPDATE], Stable)
+        .stored_as("hexpire")
         .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in seconds.")
         .differs(CONVERTED)
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::ExAt, "hexpireat")),
-    Spec::new("hash", "hpexpireat", -6, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hpexpireat", -6, Fast, &[UPDATE], Stable)
+        .stored_as("hexpire")
         .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in milliseconds.")
         .differs(CONVERTED)
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::PxAt, "hpexpireat")),
-    Spec::new("hash", "httl", -5, READ_FAST, KeyPositions::ONE)
+    Row::new("hash", "httl", -5, Fast, &[ACCESS], Varying)
+        .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in seconds.")
         .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms.div_ceil(1000))),
-    Spec::new("hash", "hpttl", -5, READ_FAST, KeyPositions::ONE)
+    Row::new("hash", "hpttl", -5, Fast, &[ACCESS], Varying)
+        .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in milliseconds.")
         .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms)),
-    Spec::new("hash", "hexpiretime", -5, READ_FAST, KeyPositions::ONE)
+    Row::new("hash", "hexpiretime", -5, Fast, &[ACCESS], Stable)
+        .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in seconds.")
         .differs(
             "Computed from the remaining TTL and the wall clock of the replying node. It is rounded up, \
@@ -53,24 +62,25 @@ pub(super) const COMMANDS: &[DataCommand] = &[
                 (wall_ms + ttl_ms).saturating_sub(CONVERSION_ERROR_MS).div_ceil(1000)
             })
         }),
-    Spec::new("hash", "hpexpiretime", -5, READ_FAST, KeyPositions::ONE)
+    Row::new("hash", "hpexpiretime", -5, Fast, &[ACCESS], Stable)
+        .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in milliseconds.")
         .differs(
             "Computed from the remaining TTL and the wall clock of the replying node, so two calls may \
              differ by a few milliseconds.",
         )
         .planned_by(|context, args| httl(context, args, |wall_ms, ttl_ms| wall_ms + ttl_ms)),
-    Spec::new("hash", "hpersist", -5, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hpersist", -5, Fast, &[UPDATE], Stable)
         .docs("7.4.0", EACH_FIELD, "Remove the expiry of hash fields.")
         .planned_by(|context, args| on_fields(context, args, "hpersist")),
-    Spec::new("hash", "hgetdel", -5, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hgetdel", -5, Fast, &[ACCESS, DELETE], Stable)
         .docs("8.0.0", EACH_FIELD, "Get hash fields and delete them.")
         .planned_by(|context, args| on_fields(context, args, "hgetdel")),
-    Spec::new("hash", "hgetex", -5, WRITE_FAST, KeyPositions::ONE)
+    Row::new("hash", "hgetex", -5, Fast, &[ACCESS, UPDATE], Stable)
         .docs("8.0.0", EACH_FIELD, "Get hash fields, and optionally set their expiry.")
         .differs(CONVERTED)
         .planned_by(hgetex),
-    Spec::new("hash", "hsetex", -6, GROW_FAST, KeyPositions::ONE)
+    Row::new("hash", "hsetex", -6, Fast, &[UPDATE], Stable)
         .docs("8.0.0", EACH_FIELD, "Set hash fields, and optionally their expiry.")
         .differs(CONVERTED)
         .planned_by(hsetex),

@@ -8,6 +8,7 @@ mod command_table;
 mod geo;
 mod hash_expiry;
 mod move_element;
+mod row;
 mod scan;
 mod set_ops;
 mod sort;
@@ -57,12 +58,19 @@ pub fn last_id(context: &Context, key: &Bytes) -> PlanResult {
     plan("xlast", context, std::slice::from_ref(key))
 }
 
-pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
+fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
+    plan_stored(CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?, context, args)
+}
+
+pub(super) fn plan_stored(
+    command: &'static CollectionCommand,
+    context: &Context,
+    args: &[Bytes],
+) -> PlanResult {
     let ([name_of_key], arguments) = at_least(args)?;
     let mut arguments: Vec<Bytes> =
         arguments.iter().map(|arg| value(context, arg)).collect::<Result<_, _>>()?;
     let key = key(context, name_of_key)?;
-    let command = CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?;
     if let Some(implicit) = command.implicit_argument {
         let number = match implicit {
             ImplicitArgument::Seed => context.seed,

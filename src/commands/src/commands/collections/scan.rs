@@ -6,7 +6,10 @@ use super::super::args::{PlanResult, at_least, is_keyword, key, read_metadata, s
 use super::super::glob::Glob;
 use super::super::keys::type_of;
 use super::super::keyspace::{SCAN_COUNT_DEFAULT, parse_count, parse_cursor};
-use super::super::spec::{DataCommand, KeyPositions, READ, Spec};
+use super::super::spec::DataCommand;
+use super::row::Cost::Slow;
+use super::row::Output::Varying;
+use super::row::{ACCESS, Row};
 use super::{call, plan_read, to_value, wrong_type};
 use crate::plan::Context;
 use crate::protocol::Value;
@@ -15,13 +18,13 @@ use crate::protocol::encode::double;
 const COMPLEXITY: &str = "O(1) per call, O(N) for all N elements";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
-    Spec::new("hash", "hscan", -3, READ, KeyPositions::ONE)
+    Row::new("hash", "hscan", -3, Slow, &[ACCESS], Varying)
         .docs("2.8.0", COMPLEXITY, "Iterate over the fields and values of a hash.")
         .planned_by(|context, args| scan("hscan", 2, context, args)),
-    Spec::new("set", "sscan", -3, READ, KeyPositions::ONE)
+    Row::new("set", "sscan", -3, Slow, &[ACCESS], Varying)
         .docs("2.8.0", COMPLEXITY, "Iterate over the members of a set.")
         .planned_by(|context, args| scan("sscan", 1, context, args)),
-    Spec::new("sorted-set", "zscan", -3, READ, KeyPositions::ONE)
+    Row::new("sorted-set", "zscan", -3, Slow, &[ACCESS], Varying)
         .docs("2.8.0", COMPLEXITY, "Iterate over the members and scores of a sorted set.")
         .planned_by(|context, args| scan("zscan", 2, context, args)),
 ];

@@ -15,71 +15,61 @@ use super::super::args::{
     PlanResult, arity_error, at_least, integer, is_keyword, syntax_error, unexpected_reply,
     unknown_subcommand, write_one,
 };
-use super::super::spec::{
-    DataCommand, GROW, GROW_FAST, KeyPositions, Property, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
-};
+use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec, WRITE};
+use super::row::Cost::{Fast, Range, Slow};
+use super::row::Output::{Stable, Varying};
+use super::row::{ACCESS, DELETE, Row, UPDATE};
 use super::{plan, write_reply};
 use crate::plan::{Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
 const XDEL_EVENT: &str = "The keyspace event `xdel` is also sent if only pending entries were removed.";
 
+#[rustfmt::skip]
 pub(super) const COMMANDS: &[DataCommand] = &[
-    Spec::new("stream", "xadd", -5, GROW_FAST, KeyPositions::ONE)
+    Row::new("stream", "xadd", -5, Fast, &[UPDATE], Varying)
         .docs("5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream.")
-        .differs("`~` trims exactly.")
-        .on_collection(),
-    Spec::new("stream", "xlen", 2, READ_FAST, KeyPositions::ONE)
-        .docs("5.0.0", "O(1)", "Get the number of entries in a stream.")
-        .on_collection(),
-    Spec::new("stream", "xrange", -4, READ, KeyPositions::ONE)
-        .with(&[Property::RangeRead])
-        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids.")
-        .on_collection(),
-    Spec::new("stream", "xrevrange", -4, READ, KeyPositions::ONE)
-        .with(&[Property::RangeRead])
-        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order.")
-        .on_collection(),
-    Spec::new("stream", "xdel", -3, WRITE_FAST, KeyPositions::ONE)
-        .docs("5.0.0", "O(1) for each entry", "Delete entries from a stream.")
-        .on_collection(),
-    Spec::new("stream", "xdelex", -5, WRITE_FAST, KeyPositions::ONE)
+        .differs("`~` trims exactly."),
+    Row::new("stream", "xlen", 2, Fast, &[], Stable)
+        .docs("5.0.0", "O(1)", "Get the number of entries in a stream."),
+    Row::new("stream", "xrange", -4, Range, &[ACCESS], Stable)
+        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids."),
+    Row::new("stream", "xrevrange", -4, Range, &[ACCESS], Stable)
+        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order."),
+    Row::new("stream", "xdel", -3, Fast, &[DELETE], Stable)
+        .docs("5.0.0", "O(1) for each entry", "Delete entries from a stream."),
+    Row::new("stream", "xdelex", -5, Fast, &[DELETE], Stable)
         .docs(
             "8.2.0",
             "O(1) for each entry and group",
             "Delete entries, with a policy for their references in consumer groups.",
         )
-        .differs(XDEL_EVENT)
-        .on_collection(),
-    Spec::new("stream", "xackdel", -6, WRITE_FAST, KeyPositions::ONE)
+        .differs(XDEL_EVENT),
+    Row::new("stream", "xackdel", -6, Fast, &[UPDATE, DELETE], Stable)
         .docs(
             "8.2.0",
             "O(1) for each entry and group",
             "Acknowledge entries for a consumer group, and delete them.",
         )
-        .differs(XDEL_EVENT)
-        .on_collection(),
-    Spec::new("stream", "xtrim", -4, WRITE, KeyPositions::ONE)
+        .differs(XDEL_EVENT),
+    Row::new("stream", "xtrim", -4, Slow, &[DELETE], Varying)
         .docs("5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries.")
-        .differs("`~` trims exactly.")
-        .on_collection(),
-    Spec::new("stream", "xsetid", -3, GROW_FAST, KeyPositions::ONE)
-        .docs("5.0.0", "O(1)", "Set the last generated id of a stream.")
-        .on_collection(),
-    Spec::new("stream", "xack", -4, WRITE_FAST, KeyPositions::ONE)
-        .docs("5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group.")
-        .on_collection(),
-    Spec::new("stream", "xclaim", -6, WRITE_FAST, KeyPositions::ONE)
+        .differs("`~` trims exactly."),
+    Row::new("stream", "xsetid", -3, Fast, &[UPDATE], Stable)
+        .docs("5.0.0", "O(1)", "Set the last generated id of a stream."),
+    Row::new("stream", "xack", -4, Fast, &[UPDATE], Stable)
+        .docs("5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."),
+    Row::new("stream", "xclaim", -6, Fast, &[UPDATE], Varying)
         .docs("5.0.0", "O(log N)", "Claim pending entries from another consumer.")
         .planned_by(|context, args| on_group("xclaim", context, args)),
-    Spec::new("stream", "xautoclaim", -6, WRITE_FAST, KeyPositions::ONE)
+    Row::new("stream", "xautoclaim", -6, Fast, &[DELETE], Varying)
         .docs(
             "6.2.0",
             "O(1) for a small COUNT",
             "Claim pending entries that have been idle for a minimum time.",
         )
         .planned_by(|context, args| on_group("xautoclaim", context, args)),
-    Spec::new("stream", "xpending", -3, READ, KeyPositions::ONE)
+    Row::new("stream", "xpending", -3, Slow, &[ACCESS], Varying)
         .docs("5.0.0", "O(N) for N pending entries", "List entries that were delivered but not acknowledged.")
         .planned_by(|context, args| on_group("xpending", context, args)),
     Spec::new("stream", "xgroup", -2, WRITE, KeyPositions::NONE)
