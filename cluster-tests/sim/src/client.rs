@@ -33,7 +33,7 @@ const BACK_OFF_NS: u64 = 50 * MS;
 pub(crate) enum ApiPath {
     /// The general API, which returns versions and times.
     Full,
-    /// The fast paths of the Redis protocol, which return only what that protocol needs.
+    /// Pipelines, as the Redis protocol submits them.
     Resp,
     /// A near cache for local reads, and the general API for everything else.
     NearCache,

@@ -21,6 +21,7 @@
 //! [`Outcome::trace_hash`] in every process of the same binary, provided that it is the first simulation in
 //! that process ([`run_in_subprocess`]).
 
+mod api_paths;
 mod client;
 pub mod clock;
 mod cluster;
@@ -28,7 +29,6 @@ pub mod entropy;
 mod eviction_check;
 mod eviction_workload;
 mod failover;
-mod fast_path;
 mod faults;
 mod hash_fields;
 pub mod invariants;

@@ -21,9 +21,9 @@ use quorate_wal::testing::FaultyDisk;
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use crate::api_paths::execute_via;
 use crate::client::Request;
 use crate::clock::{Clock, SECOND};
-use crate::fast_path::execute_via;
 use crate::invariants::{LogId, Replica};
 use crate::net::{NodeNet, SimNetwork};
 use crate::process::Process;

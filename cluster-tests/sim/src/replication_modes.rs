@@ -12,8 +12,9 @@ use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::limits::ASYNC_LAG_MAX;
+use quorate_node::Order;
 use quorate_node::Read;
-use quorate_state::command::{Reply, SimpleSet};
+use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -167,9 +168,11 @@ fn key(called_ns: u64) -> Key {
 }
 
 async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
-    let set = SimpleSet { key: (&key).into(), value: &Bytes::new() };
+    let (content, expiry, condition) = (Content::Octets, Expiry::Default, Condition::None);
+    let set = [Command::Set(Set { key: key.clone(), value: Bytes::new(), content, expiry, condition })];
     let written =
-        node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();
+        node.write_pipeline(&set, Order::Pipeline, ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT);
+    let written = written.await.results.pop();
     let Some(Ok(written)) = written else { return };
     let _ = sender.send(written.reply);
     let read = Read {

@@ -105,7 +105,7 @@ pub(crate) fn read(name: &str, input: &Input) -> Read {
     Read { key: key(name), consistency, max_staleness: None, part }
 }
 
-fn command(name: &str, input: &Input) -> Command {
+pub(crate) fn command(name: &str, input: &Input) -> Command {
     if let Some((command, _)) = hash_fields::plan_write(name, input) {
         return command;
     }

@@ -54,6 +54,7 @@ impl From<DecodeError> for std::io::Error {
 }
 
 /// Appends `value` as a LEB128 varint.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -63,6 +64,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Appends `bytes` with a varint length prefix.
+#[inline]
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -131,12 +133,14 @@ impl Decoder {
     }
 
     /// Returns the next `len` bytes, which share the input's buffer.
+    #[inline]
     pub fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         self.ensure_remaining(len)?;
         Ok(self.rest.split_to(len))
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.ensure_remaining(1)?;
         Ok(self.rest.get_u8())
@@ -184,6 +188,7 @@ impl Decoder {
     }
 
     /// Reads a length-prefixed byte string.
+    #[inline]
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Invalid("length"))?;
         self.take(len)
@@ -215,6 +220,7 @@ impl Decoder {
         Ok(value)
     }
 
+    #[inline]
     fn ensure_remaining(&self, need: usize) -> Result<(), DecodeError> {
         let have = self.rest.len();
         if have < need { Err(DecodeError::UnexpectedEnd { need, have }) } else { Ok(()) }

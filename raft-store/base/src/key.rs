@@ -40,7 +40,11 @@ pub enum KeyError {
 
 /// A namespace and a user key, ordered by namespace first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Bytes);
+pub struct Key {
+    stored: Bytes,
+    /// Every layer of a request needs the slot, so it is computed only once.
+    slot: Slot,
+}
 
 impl Key {
     /// Validates a user key and copies it into an allocation of exactly the required size.
@@ -49,51 +53,56 @@ impl Key {
         let mut bytes = Vec::with_capacity(NAMESPACE_BYTES + user_key.len());
         bytes.extend_from_slice(&namespace.to_be_bytes());
         bytes.extend_from_slice(user_key);
-        Ok(Self(bytes.into()))
+        Ok(Self { stored: bytes.into(), slot: slot_of(user_key) })
     }
 
     /// Reads the bytes that [`Key::as_bytes`] returned. The key shares their buffer.
     pub fn from_stored(bytes: Bytes) -> Result<Self, KeyError> {
-        check_user_key(bytes.get(NAMESPACE_BYTES..).ok_or(KeyError::Malformed)?)?;
-        Ok(Self(bytes))
+        let user_key = bytes.get(NAMESPACE_BYTES..).ok_or(KeyError::Malformed)?;
+        check_user_key(user_key)?;
+        Ok(Self { slot: slot_of(user_key), stored: bytes })
     }
 
     /// Returns the internal key that stores this key's fill lease. Both are in the same slot.
     pub fn fill_lease(&self) -> Self {
         let namespace = self.namespace() | FILL_LEASES;
-        Self([&namespace.to_be_bytes(), self.user_key()].concat().into())
+        Self { stored: [&namespace.to_be_bytes(), self.user_key()].concat().into(), slot: self.slot }
     }
 
     /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
     /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that its usage is known.
     pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
         let namespace = owner | IDEMPOTENCY_RECORDS;
-        Self([&namespace.to_be_bytes()[..], b"{", &tag_of(self.slot()), b"}", request].concat().into())
+        let stored = [&namespace.to_be_bytes()[..], b"{", &tag_of(self.slot), b"}", request].concat();
+        Self { slot: slot_of(&stored[NAMESPACE_BYTES..]), stored: stored.into() }
     }
 
     /// Returns the stored form: the namespace ID followed by the user key.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.stored
     }
 
     /// Returns the namespace.
+    #[inline]
     pub fn namespace(&self) -> NamespaceId {
-        NamespaceId::from_be_bytes([self.0[0], self.0[1]])
+        NamespaceId::from_be_bytes([self.stored[0], self.stored[1]])
     }
 
     /// Returns the user key, without the namespace ID.
+    #[inline]
     pub fn user_key(&self) -> &[u8] {
-        &self.0[NAMESPACE_BYTES..]
+        &self.stored[NAMESPACE_BYTES..]
     }
 
     /// Returns the hash slot. It depends only on the user key, so it is the same in every namespace.
     pub fn slot(&self) -> Slot {
-        slot_of(self.user_key())
+        self.slot
     }
 
     /// Returns the same key in an allocation of its own, so that it keeps no larger buffer alive.
     pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
+        Self { stored: Bytes::copy_from_slice(&self.stored), slot: self.slot }
     }
 }
 
@@ -104,7 +113,7 @@ pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
 
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
+        serializer.serialize_bytes(&self.stored)
     }
 }
 

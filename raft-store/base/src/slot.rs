@@ -3,6 +3,8 @@
 
 use std::sync::LazyLock;
 
+use memchr::memchr;
+
 /// Number of slots of a cluster.
 pub const SLOTS: u16 = 16_384;
 
@@ -33,8 +35,8 @@ pub fn slot_of_prefix(prefix: &[u8]) -> Option<Slot> {
 
 /// Returns the bytes between the first `{` and the first `}` after it, if there are any.
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let open = key.iter().position(|&b| b == b'{')? + 1;
-    let len = key[open..].iter().position(|&b| b == b'}')?;
+    let open = memchr(b'{', key)? + 1;
+    let len = memchr(b'}', &key[open..])?;
     (len > 0).then(|| &key[open..open + len])
 }
 

@@ -76,7 +76,7 @@ pub(crate) struct KeyLocation<'a> {
 
 impl<'a> KeyLocation<'a> {
     pub(crate) fn of(key: &'a Key) -> Self {
-        KeyRef::from(key).into()
+        Self { slot: key.slot(), hash: hash_of(key.into()), key: key.into() }
     }
 }
 

@@ -94,7 +94,6 @@ impl ClusterNode {
             raft: Arc::new(raft.validate().context("Raft settings")?),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
             appends: Arc::default(),
-            group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
             changes: Arc::default(),

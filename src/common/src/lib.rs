@@ -10,6 +10,7 @@
 //! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and counters with a copy per thread |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
 //! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
+//! | [`batching`] | Batches, in which concurrent requests share one execution |
 //! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
 //!
 //! Create an error with [`error::Error::not_applied`] only if the request certainly had no effect, because
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api_types;
+pub mod batching;
 pub mod client_memory;
 pub mod config;
 pub mod error;

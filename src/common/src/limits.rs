@@ -49,3 +49,9 @@ pub const SYNC_WITHIN_MS_MAX: u64 = 1000;
 pub const THREADS_MAX: usize = 1024;
 /// Maximum number of HTTP connections to a node.
 pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
+/// Requests share a batch only if their deadlines differ from that of the first by at most its timeout divided by this.
+pub const BATCH_DEADLINE_SPREAD_DIVISOR: u32 = 64;
+/// With at least this many reads in flight, a new batch of reads stays open until one of their batches is complete.
+pub const BATCH_BUSY_REQUESTS_MIN: usize = 8;
+/// The longest time for which a batch stays open for that reason. Timer granularity adds up to a millisecond.
+pub const BATCH_BUSY_WAIT_MAX: Duration = Duration::from_millis(1);

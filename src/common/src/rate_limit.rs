@@ -55,11 +55,6 @@ impl<K: Ord> RateLimiter<K> {
         self.enabled.load(Relaxed)
     }
 
-    /// Returns whether `key` has a limit.
-    pub fn has(&self, key: &K) -> bool {
-        self.is_enabled() && self.rates.load().contains_key(key)
-    }
-
     /// Returns how many ms the next operation must wait, or `None` if it is allowed now.
     pub fn wait_ms<Q: Ord + ?Sized>(&self, key: &Q, now_ns: u64) -> Option<u64>
     where

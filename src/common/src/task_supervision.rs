@@ -84,20 +84,22 @@ pub async fn poll_only_when_woken<F: Future>(future: F) -> F::Output {
 
 /// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
 /// delays heartbeats.
-#[derive(Debug)]
+///
+/// The default one begins its time slice at the first check, so work that needs no check never reads the clock.
+#[derive(Debug, Default)]
 pub struct YieldBudget {
-    started: Instant,
+    started: Option<Instant>,
 }
 
 impl YieldBudget {
     /// Starts a new time slice.
     pub fn start() -> Self {
-        Self { started: Instant::now() }
+        Self { started: Some(Instant::now()) }
     }
 
     /// Yields to other tasks if the time slice has lasted [`TIME_SLICE_MAX`]. Call this between units of work.
     pub async fn yield_if_exhausted(&mut self) {
-        if self.started.elapsed() >= TIME_SLICE_MAX {
+        if self.started.get_or_insert_with(Instant::now).elapsed() >= TIME_SLICE_MAX {
             yield_now().await;
             *self = Self::start();
         }
@@ -133,7 +135,7 @@ mod tests {
         let mut budget = YieldBudget::start();
         sleep(TIME_SLICE_MAX);
         assert!(budget.yield_if_exhausted().now_or_never().is_none(), "an exhausted budget did not yield");
-        let mut budget = YieldBudget { started: Instant::now() + 1000 * TIME_SLICE_MAX };
+        let mut budget = YieldBudget { started: Some(Instant::now() + 1000 * TIME_SLICE_MAX) };
         assert!(budget.yield_if_exhausted().now_or_never().is_some(), "a fresh budget yielded");
     }
 }

@@ -216,7 +216,7 @@ impl LatchTable {
             if !prepares.iter().any(|prepare| starves(&self.state.lock(), prepare, last)) {
                 return Ok(());
             }
-            if batch.is_joined {
+            if batch.is_joined() {
                 return Err(Contended::Joined);
             }
             if !prepares.iter().all(may_wait) {
@@ -252,7 +252,7 @@ impl LatchTable {
         drop(state);
         if latches.is_empty() && !would_overtake {
             Ok(None)
-        } else if batch.is_joined {
+        } else if batch.is_joined() {
             Err(Contended::Joined)
         } else if commands.iter().all(may_wait) {
             self.enqueue(None, is_prepare, keys).map(Some)
@@ -392,7 +392,7 @@ impl Latches {
         if !must_fail && !self.is_locked(&commands) {
             return Ok(tickets);
         }
-        if batch.is_joined {
+        if batch.is_joined() {
             return Err(Contended::Joined);
         }
         if must_fail {
@@ -514,6 +514,6 @@ mod tests {
         assert_eq!(waits(write("a").with_latch(Some(1))), Ok(false));
         assert_eq!(waits(write("b").with_latch(Some(1))), Ok(false));
         assert_eq!(waits(write("a").with_latch(Some(3))), Err(Contended::WouldDeadlock));
-        assert_eq!(waits(Batch::joined([write("a"), write("c")].iter())), Err(Contended::Joined));
+        assert_eq!(waits(Batch::joined(&[write("a"), write("c")])), Err(Contended::Joined));
     }
 }

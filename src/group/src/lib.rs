@@ -62,7 +62,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use propose::Batcher;
-use quorate_base::codec::DecodeError;
+use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::metrics::Histogram;
 use quorate_common::task_supervision::TaskMonitor;
@@ -131,8 +131,6 @@ pub struct GroupDeps {
     pub snapshot_throttle: Arc<SnapshotThrottle>,
     /// Append latencies of followers.
     pub appends: Arc<AppendTimes>,
-    /// Group commit: proposes the entries of all groups at the same time.
-    pub group_commit: Arc<propose::group_commit::GroupCommit>,
     /// Keyspace events, for delivery to subscribers.
     pub key_events: Arc<KeyEventFeed>,
     /// The recent accesses to keys.
@@ -195,7 +193,7 @@ impl Group {
     }
 
     /// Returns the component that serves reads.
-    pub fn reads(&self) -> &Reads {
+    pub fn reads(&self) -> &Arc<Reads> {
         &self.reads
     }
 
@@ -236,8 +234,6 @@ impl Group {
             ("state machine", self.leadership.progress.has_stopped()),
             ("Raft core", self.status.failure().is_some() || self.leadership.has_core_stopped()),
             ("write batcher", self.batcher.has_stopped()),
-            ("read index", self.reads.rounds_have_stopped()),
-            ("leader confirmation", self.reads.leader_views.has_stopped()),
             ("log replication", self.inbound.has_stopped()),
             ("snapshot receiver", self.snapshot_receiver.has_stopped()),
         ];
@@ -258,6 +254,7 @@ impl Group {
             wire::SNAPSHOT_BEGIN
                 if self.leadership.rejects(&wire::decode(body.clone(), wire::Offer::read)?) => {}
             _ if self.leadership.divergence.has_diverged() => {}
+            wire::FOLLOWS => self.reads.serve_follows(wire::decode(body, Decoder::value)?, responder),
             _ if wire::is_snapshot(service) => self.snapshot_receiver.handle(service, body, responder)?,
             _ => self.inbound.handle(service, body, responder)?,
         }

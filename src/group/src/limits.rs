@@ -53,22 +53,10 @@ pub const SMALL_QUEUE_DIVISOR: usize = 10;
 /// Keys that are probably locks are exempt from eviction while they use at most the total bytes divided by
 /// this number.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
-/// Maximum number of times that the batcher yields to collect more commands for one log entry.
-pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
-/// With at least this many proposals in flight on a node, new ones wait for the next group commit.
-pub const GROUP_COMMIT_PROPOSALS_MIN: usize = 8;
-/// Maximum time for which one group commit round delays the next.
-pub const GROUP_COMMIT_WAIT_MAX: Duration = Duration::from_millis(5);
-/// The percentage of a group commit round's clients that the next round waits for.
-pub const GROUP_COMMIT_RETURNING_PERCENT: usize = 80;
-/// How long a group commit round waits for the previous round's clients to write again. Timer granularity
-/// adds up to a millisecond.
-pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
-/// A group with this many queued bytes skips the group commit wait, since they justify an entry of their own.
-pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
-/// Maximum number of reads that wait for the next read-index round of a group. Further ones get `queue-full`.
-pub const READS_QUEUED_MAX: usize = 65_536;
-/// The most round trips until a leader has confirmed a read: two for the round in flight, and two for its own.
+/// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own deadline.
+pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
+/// The most round trips until a leader has confirmed a read. A lease is renewed by heartbeats, which wait for those in
+/// flight, and a new leader first commits an entry.
 pub const QUORUM_ROUND_TRIPS_MAX: u32 = 4;
 /// How long one group may delay a request for read indexes, which other groups share, in addition to the round trips.
 pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(250);

@@ -10,8 +10,8 @@ use quorate_util::clock::wall_ms;
 use raft_store::SharedMap;
 use raft_store::types::LeaderId;
 
+use crate::lease::LeaderLease;
 use crate::propose::{Waiters, send_results};
-use crate::read::Confirm;
 use crate::{Raft, metrics_of};
 
 /// The default heartbeat interval, after which a mutant discards the response.
@@ -54,11 +54,11 @@ impl Ahead {
 }
 
 /// Mutant: returns a read index that no quorum has confirmed.
-pub(crate) fn unconfirmed(raft: &Raft, confirm: &Confirm) -> Option<u64> {
+pub(crate) fn unconfirmed(raft: &Raft, lease: Option<&LeaderLease>) -> Option<u64> {
     let metrics = metrics_of(raft);
-    let trusted = match confirm {
-        Confirm::ReadIndex => mutant!(SkipReadRound),
-        Confirm::Lease(leader_lease) => {
+    let trusted = match lease {
+        None => mutant!(SkipReadRound),
+        Some(leader_lease) => {
             leader_lease.demand.record_read();
             let acked = metrics.last_quorum_acked;
             mutant!(LongLease) && acked.is_some_and(|acked| acked.elapsed() < leader_lease.lease * 3 / 2)

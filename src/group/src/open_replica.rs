@@ -145,7 +145,7 @@ impl Group {
         let monitor = deps.transport.task_monitor();
         let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
-        let batcher = Batcher::spawn(leadership.clone(), deps.group_commit.clone());
+        let batcher = Batcher::spawn(leadership.clone());
         let tick = ticker::tick(leadership.clone(), batcher.clone());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
         let status = Arc::new(Status {

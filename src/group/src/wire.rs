@@ -34,6 +34,9 @@ pub(crate) const SNAPSHOT_END: Service = 7;
 /// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
 pub(crate) const POLL: Service = 8;
 
+/// Confirms a read: does the voter follow this leader?
+pub(crate) const FOLLOWS: Service = 9;
+
 pub(crate) const RECOVER: Service = 10;
 
 /// Precedes a leadership transfer: would the transferee campaign?
@@ -41,7 +44,7 @@ pub(crate) const MAY_LEAD: Service = 11;
 
 /// Returns whether a peer RPC service belongs to a group's Raft protocol.
 pub fn is_raft(service: Service) -> bool {
-    matches!(service, APPEND..=POLL | RECOVER | MAY_LEAD)
+    matches!(service, APPEND..=MAY_LEAD)
 }
 
 /// Returns whether a service is part of a snapshot's stream.

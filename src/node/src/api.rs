@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
@@ -18,8 +19,8 @@ use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 use quorate_state::backup::ImportChunk;
-use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
-use quorate_state::map::{CopiedKey, KeyRef};
+use quorate_state::command::{Command, Condition, Invalidation, Reply};
+use quorate_state::map::{CopiedKey, Lookup, ValuePart};
 use tokio::time::Instant;
 
 use crate::meta_group::store::MetadataStore;
@@ -27,8 +28,9 @@ use crate::read_through::Loaders;
 use crate::routing::Requests;
 use crate::storage::Storage;
 use crate::{
-    BlockedKeys, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node, NodeInner,
-    Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, Tokens, Watches, WriteOk,
+    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node,
+    NodeInner, Order, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, Tokens, Watches,
+    WriteOk,
 };
 
 impl Node {
@@ -42,7 +44,7 @@ impl Node {
         let storage = Arc::new(storage);
         let config = storage.config.clone();
         let authenticator = Arc::new(authenticator);
-        let requests = Arc::new(Requests::new(config.clone(), storage.clone()));
+        let requests = Requests::new(config.clone(), storage.clone());
         let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
         let tokens = Arc::new(Tokens::new(requests.clone(), metadata_store.clone(), authenticator.clone()));
         let functions = Arc::new(Functions::new(metadata_store.clone()));
@@ -120,66 +122,43 @@ impl Node {
     }
 
     /// Executes independent writes. Writes to the same group are sent as one batch, in order.
-    pub async fn write_many<W: Encode + Sync>(
-        &self,
-        writes: &[W],
-        deadline: Instant,
-    ) -> Vec<Result<WriteOk>> {
-        self.write_replicated(writes, ReplicationMode::SemiSync, deadline).await
-    }
-
-    /// Like [`Self::write_many`], using the stronger of `weakest` and each namespace's replication mode. With
-    /// `async`, an unconditional set returns only `Reply::Done`.
-    pub async fn write_replicated<W: Encode + Sync>(
-        &self,
-        writes: &[W],
-        weakest: ReplicationMode,
-        deadline: Instant,
-    ) -> Vec<Result<WriteOk>> {
-        if writes.is_empty() {
-            return Vec::new();
-        }
+    pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
         if let Err(error) = self.admit_writes(writes) {
             return vec![Err(error); writes.len()];
         }
-        let results = self.inner.requests.write_many(writes, weakest, deadline).await;
+        let results = self.inner.requests.write_many(writes, ReplicationMode::SemiSync, deadline).await;
         assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
         self.inner.requests.operations.written(writes, &results);
         results
     }
 
-    /// Like [`Self::write_replicated`], but the commands take effect in order for every observer, in any number of groups.
-    /// They may include reads and transactions, and each fails individually.
+    /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails individually.
     ///
-    /// If a command other than the first fails with `too-large`, so do all later ones. None of them has taken effect, and
-    /// the caller should resubmit them.
-    ///
-    /// If no command returns stored data, writes to different groups are unordered when none is in a `sync` namespace
-    /// or `ordered-pipelines` is off.
-    pub async fn write_pipeline<W: Encode + Sync>(
+    /// They use the stronger of `weakest` and each namespace's replication mode. With `async`, an unconditional set returns
+    /// only `Reply::Done`. If no command returns stored data, [`Order::Pipeline`] is relaxed when none is in a `sync`
+    /// namespace or `ordered-pipelines` is off.
+    pub async fn write_pipeline(
         &self,
-        writes: &[W],
+        writes: &[Command],
+        order: Order,
         weakest: ReplicationMode,
         deadline: Instant,
-    ) -> Vec<Result<WriteOk>> {
-        if writes.is_empty() {
-            return Vec::new();
-        }
+    ) -> Completed<WriteOk> {
         if let Err(error) = self.admit_writes(writes) {
-            return vec![Err(error); writes.len()];
+            return Completed { results: vec![Err(error); writes.len()], stop: None };
         }
-        let results = self.inner.requests.write_pipeline(writes, weakest, deadline).await;
-        assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
-        self.inner.requests.operations.written(writes, &results);
-        results
+        let written = self.inner.requests.write_pipeline(writes, (order, weakest), deadline).await;
+        self.inner.requests.operations.written(writes, &written.results);
+        written
     }
 
     /// Traces writes, and charges them to the rate limits of their namespaces.
-    fn admit_writes<W: Encode>(&self, writes: &[W]) -> Result<()> {
+    fn admit_writes(&self, writes: &[Command]) -> Result<()> {
         let Some(first) = writes.first() else { return Ok(()) };
-        trace_request(AccessKind::Write, writes.len(), first.keys().next());
-        let namespaces = writes.iter().filter_map(|write| Some(write.keys().next()?.namespace()));
-        self.inner.requests.check_rate_limits(namespaces)
+        trace::record_access(AccessKind::Write, writes.len(), first.key());
+        self.inner
+            .requests
+            .check_rate_limits(writes.iter().filter_map(|write| Some(write.key()?.namespace())))
     }
 
     /// Executes one read.
@@ -204,24 +183,24 @@ impl Node {
     }
 
     /// Executes the reads of a pipeline. Unless they are `local`, they appear to execute in order, even across groups.
-    /// To limit memory use and time, reads after the first `required` may fail with `too-large`.
+    /// To limit memory use and time, they may stop after the first `required`.
     pub async fn read_pipeline(
         &self,
-        reads: Vec<Read>,
+        reads: &[Read],
         required: usize,
         deadline: Instant,
-    ) -> Vec<Result<ReadOk>> {
-        if let Err(error) = self.admit_reads(&reads) {
-            return vec![Err(error); reads.len()];
+    ) -> Completed<ReadOk> {
+        if let Err(error) = self.admit_reads(reads) {
+            return Completed { results: vec![Err(error); reads.len()], stop: None };
         }
-        let found = self.inner.requests.read_pipeline(&reads, required, deadline).await;
-        self.count_reads(&reads, found)
+        let found = self.inner.requests.read_pipeline(reads, required, deadline).await;
+        Completed::prefix(self.count_reads(&reads[..found.len()], found), reads.len())
     }
 
     /// Traces reads, and charges them to the rate limits.
     fn admit_reads(&self, reads: &[Read]) -> Result<()> {
         let Some(first) = reads.first() else { return Ok(()) };
-        trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
+        trace::record_access(AccessKind::Read, reads.len(), Some(&first.key));
         let namespaces = reads.iter().map(|read| read.key.namespace());
         self.inner.requests.check_rate_limits(namespaces).map_err(Error::without_outcome)
     }
@@ -235,18 +214,51 @@ impl Node {
 
     /// Returns whether the keys belong to more than one group according to the local slot table.
     pub fn spans_groups(&self, keys: &[Key]) -> bool {
-        let group_of = |key: &Key| self.inner.requests.group_of(key.slot()).ok();
-        keys.len() > 1 && keys.iter().any(|key| group_of(key) != group_of(&keys[0]))
+        keys.len() > 1 && matches!(self.inner.requests.group_of_keys(keys.iter().map(Key::slot)), Ok(None))
+    }
+
+    /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0
+    /// for a command on a small collection. Without a local replica, only a range of a collection counts as large.
+    pub fn estimate_read_bytes(&self, key: &Key, part: &ValuePart) -> usize {
+        let value_len = || {
+            let replica = self.inner.storage.replicas.get(self.group_of(key).ok()?)?;
+            let found = replica.map().read().get_part(key, &ValuePart::Metadata);
+            if let Lookup::Hit(entry) = found { Some(entry.len as usize) } else { None }
+        };
+        match part {
+            ValuePart::Full | ValuePart::UnlessLarge => value_len().unwrap_or(0),
+            ValuePart::UpTo(bytes) => value_len().filter(|len| *len as u64 <= *bytes).unwrap_or(0),
+            ValuePart::Range(ends) => {
+                value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
+            }
+            ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
+            ValuePart::Metadata | ValuePart::DryRun(_) => 0,
+        }
+    }
+
+    fn estimate_call_bytes(&self, key: &Key, part: &ValuePart, reads_range: bool) -> usize {
+        let Some(replica) = self.group_of(key).ok().and_then(|group| self.inner.storage.replicas.get(group))
+        else {
+            return if reads_range { HEAVY_READ_BYTES } else { 0 };
+        };
+        let map = replica.map().read();
+        let metadata = map.get_part(key, &ValuePart::Metadata);
+        if matches!(metadata, Lookup::Hit(entry) if entry.len > HEAVY_READ_BYTES as u64)
+            && let Lookup::Hit(entry) = map.get_or_defer(key, part)
+        {
+            return entry.unshared_bytes();
+        }
+        0
     }
 
     /// Reads the keys as of a single point in time, even across groups. This guarantee does not apply to
     /// `local` reads.
-    pub async fn read_consistent(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
-        if let Err(error) = self.admit_reads(&reads) {
+    pub async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        if let Err(error) = self.admit_reads(reads) {
             return vec![Err(error); reads.len()];
         }
-        let found = self.inner.requests.read_consistent(&reads, deadline).await;
-        self.count_reads(&reads, found)
+        let found = self.inner.requests.read_consistent(reads, deadline).await;
+        self.count_reads(reads, found)
     }
 
     /// Returns whether all the conditions are true at a single, current point in time.
@@ -263,7 +275,7 @@ impl Node {
     /// Returns the next page of a scan like [`Self::scan`], but only with keys that begin with `prefix`.
     pub async fn scan_prefix(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
         let consistency = scan.consistency;
-        trace_request(AccessKind::Scan, 0, None);
+        trace::record_access(AccessKind::Scan, 0, None);
         let page = self.inner.requests.scan(scan, prefix, deadline).await;
         self.inner.requests.operations.scanned(consistency, page.is_err());
         page
@@ -272,14 +284,14 @@ impl Node {
     /// Returns the number of keys in each namespace that has any. Expired keys count until they are removed,
     /// moments later.
     pub async fn count(&self, scope: Scope, deadline: Instant) -> Result<BTreeMap<NamespaceId, KeyCount>> {
-        trace_request(AccessKind::Scan, 0, None);
+        trace::record_access(AccessKind::Scan, 0, None);
         self.inner.requests.count(scope, deadline).await
     }
 
     /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across groups. If only some
     /// groups fail, the outcome is unknown.
     pub async fn flush(&self, namespace: Option<NamespaceId>, scope: Scope, deadline: Instant) -> Result<()> {
-        trace_request(AccessKind::Write, 0, None);
+        trace::record_access(AccessKind::Write, 0, None);
         self.inner.requests.flush(namespace, scope, deadline).await
     }
 
@@ -291,7 +303,7 @@ impl Node {
         replaces: bool,
         deadline: Instant,
     ) -> Result<ImportCounts> {
-        trace_request(AccessKind::Write, keys.len(), None);
+        trace::record_access(AccessKind::Write, keys.len(), None);
         self.inner.requests.import(keys, replaces, deadline).await
     }
 
@@ -303,14 +315,14 @@ impl Node {
         replaces: bool,
         deadline: Instant,
     ) -> Result<ImportCounts> {
-        trace_request(AccessKind::Write, 1, None);
+        trace::record_access(AccessKind::Write, 1, None);
         self.inner.requests.import_chunk(chunk, replaces, deadline).await
     }
 
     /// Applies invalidations. After this returns, no linearizable read sees the invalidated keys. Not atomic
     /// across groups: if only some groups fail, the outcome is unknown.
     pub async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
-        trace_request(AccessKind::Write, 0, None);
+        trace::record_access(AccessKind::Write, 0, None);
         self.inner.requests.invalidate(all, deadline).await
     }
 
@@ -321,7 +333,7 @@ impl Node {
         scope: Scope,
         deadline: Instant,
     ) -> Result<Option<Key>> {
-        trace_request(AccessKind::Scan, 0, None);
+        trace::record_access(AccessKind::Scan, 0, None);
         self.inner.requests.random_key(namespace, scope, deadline).await
     }
 
@@ -480,13 +492,5 @@ impl Node {
     /// Returns the log of the slow requests that this node received from clients.
     pub fn slow_log(&self) -> &SlowLog {
         &self.inner.slow_log
-    }
-}
-
-fn trace_request(kind: AccessKind, keys: usize, first: Option<KeyRef<'_>>) {
-    let first_bytes = first.map_or(0, |key| key.user_key().len());
-    trace::record(|stats| stats.record_access(kind, keys, first_bytes));
-    if let Some(key) = first {
-        trace::record_key(key.namespace(), key.user_key());
     }
 }

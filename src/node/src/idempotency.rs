@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::codec::put_bytes;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_state::command::{Branch, Command, Encode, Idempotent, Rejection, Reply, Txn};
+use quorate_state::command::{Branch, Command, Idempotent, Rejection, Reply, Txn};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
@@ -99,7 +99,7 @@ fn digest_of(command: &Command, arguments: Option<&[Bytes]>) -> u128 {
     let mut encoded = Vec::new();
     match arguments {
         Some(arguments) => arguments.iter().for_each(|argument| put_bytes(&mut encoded, argument)),
-        None => Encode::put(command, &mut encoded),
+        None => command.put(&mut encoded),
     }
     let digest = Sha256::digest(&encoded);
     u128::from_le_bytes(std::array::from_fn(|at| digest[at]))

@@ -76,14 +76,14 @@ use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
 use read_through::Loaders;
 pub use read_through::{LoadedKey, ReadThrough};
-pub use request_types::{Few, Read, ReadOk, WriteOk};
+pub use request_types::{Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
 pub use resp_bridge::{
     ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands, RespBridge,
 };
 use routing::Requests;
 pub use routing::heavy_read::RangeReader;
 pub use routing::latch::Latches;
-pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
+pub use routing::{KeyCount, Scan, ScanPage, Scope};
 use storage::Storage;
 pub use storage::identity::stored_node;
 pub use storage::{MemoryCharge, MemoryUsage};

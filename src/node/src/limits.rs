@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use quorate_group::limits::READ_ATTEMPT_MAX;
+
 pub use quorate_group::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 
 /// How long a request may take unless the client says otherwise.
@@ -57,12 +59,19 @@ pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 /// Maximum number of admin operations in the cluster's history.
 pub const OPERATIONS_KEPT_MAX: usize = 64;
-/// Maximum number of forwarded writes queued for one peer. Each waits for one scheduler yield, so that
-/// several can be batched.
-pub const FORWARDED_QUEUED_MAX: usize = 4096;
-/// Largest difference between the deadlines of forwarded writes that share one message. The message ends at
-/// the earliest of these deadlines.
-pub const FORWARDED_DEADLINES_WITHIN: Duration = Duration::from_millis(20);
+/// Maximum number of times that a batch of writes yields to collect more requests.
+pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
+/// With at least this many requests in flight on a node, new ones wait for the next group commit.
+pub const GROUP_COMMIT_REQUESTS_MIN: usize = 8;
+/// Maximum time for which one group commit round delays the next.
+pub const GROUP_COMMIT_WAIT_MAX: Duration = Duration::from_millis(5);
+/// The percentage of a group commit round's clients that the next round waits for.
+pub const GROUP_COMMIT_RETURNING_PERCENT: usize = 80;
+/// How long a group commit round waits for the previous round's clients to write again. Timer granularity
+/// adds up to a millisecond.
+pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
+/// A batch of this many bytes skips the group commit wait, since they justify an entry of their own.
+pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of voters of the meta group. Further nodes are its learners.
 pub const META_VOTERS_MAX: usize = 5;
 /// How often a write that waits for its reply checks whether the group has another leader.
@@ -132,9 +141,6 @@ pub const ORDERED_READS_MAX: usize = 256;
 /// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller resubmits the
 /// rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
-/// Longest single attempt of a read. The read is tried again until its own deadline. After one timeout, it waits for a
-/// responsive leader to build and send the response, which may be large.
-pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// The round trips by which the timeout of a read or a proposal is extended: one to the leader, one to a quorum, and
 /// one for each of them that must wait for the previous batch.
 pub const REQUEST_ROUND_TRIPS: u32 = 4;

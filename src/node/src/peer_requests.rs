@@ -122,7 +122,7 @@ impl Node {
         let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
         let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
         let work = async move {
-            let outcome = requests.propose_local(group, batch, deadline_in(timeout_ms)).await;
+            let outcome = requests.serve_write(group, batch, deadline_in(timeout_ms)).await;
             responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
         };
         task::spawn(work.instrument(span));

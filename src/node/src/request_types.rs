@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_common::error::Result;
 use quorate_state::command::{Condition, Reply};
 use quorate_state::map::{Entry, ValuePart};
 
@@ -57,6 +58,40 @@ impl ReadOk {
     pub fn unchanged(&self) -> Condition {
         let absent = Condition::AbsentSince(self.version);
         self.entry.as_ref().map_or(absent, |entry| Condition::Version(entry.version))
+    }
+}
+
+/// The order in which the writes of a pipeline take effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// The order of the pipeline, for every observer and in any number of groups.
+    Pipeline,
+    /// The order of the pipeline within each group. Groups execute their shares independently.
+    PerGroup,
+}
+
+/// The leading commands of a pipeline that were executed. The others have had no effect, and must be submitted again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Completed<T> {
+    /// The result of each executed command.
+    pub results: Vec<Result<T>>,
+    /// Why the next command was not executed, if there is one.
+    pub stop: Option<Stop>,
+}
+
+/// The reason why a pipeline has stopped early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The results have reached their size limit, or the pipeline its time slice. There is at least one result.
+    Limit,
+    /// The leader lacks memory or disk space, but the next command needs none. It may succeed on its own.
+    OutOfSpace,
+}
+
+impl<T> Completed<T> {
+    /// Returns the results of the leading commands out of `count`, which have stopped at a limit if they are fewer.
+    pub(crate) fn prefix(results: Vec<Result<T>>, count: usize) -> Self {
+        Self { stop: (results.len() < count).then_some(Stop::Limit), results }
     }
 }
 

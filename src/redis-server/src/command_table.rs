@@ -20,6 +20,9 @@ pub(crate) use server_command::{EvalVariant, ScriptSource, ServerCommand, TopicK
 /// Separates a command from its subcommand in spec names. Clients cannot call a command by such a name.
 const SUBCOMMAND: char = '|';
 
+const BUCKET_COUNT: usize = 1024;
+const HASHED_BYTES_MAX: usize = 6;
+
 /// An entry of the command table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CommandEntry {
@@ -61,19 +64,22 @@ pub(crate) fn all() -> &'static [CommandEntry] {
 }
 
 pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
-    // A binary search over contiguous integers is much faster than one over scattered strings.
-    static PREFIXES: OnceLock<Vec<u64>> = OnceLock::new();
-    let prefixes =
-        PREFIXES.get_or_init(|| all().iter().map(|entry| prefix_of(entry.spec.name.as_bytes())).collect());
-    let prefix = prefix_of(name);
-    let rows =
-        prefixes.partition_point(|other| *other < prefix)..prefixes.partition_point(|other| *other <= prefix);
-    all()[rows].iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
+    static BUCKETS: OnceLock<Vec<Vec<&'static CommandEntry>>> = OnceLock::new();
+    let buckets = BUCKETS.get_or_init(|| {
+        let mut buckets = vec![Vec::new(); BUCKET_COUNT];
+        for entry in all() {
+            buckets[bucket_of(entry.spec.name.as_bytes())].push(entry);
+        }
+        buckets
+    });
+    buckets[bucket_of(name)].iter().copied().find(|entry| entry.spec.is_named(name))
 }
 
-/// Returns the first eight bytes of a lower-cased name as an integer with the same sort order.
-fn prefix_of(name: &[u8]) -> u64 {
-    u64::from_be_bytes(std::array::from_fn(|at| name.get(at).map_or(0, u8::to_ascii_lowercase)))
+/// Hashes the start of a name, in upper or lower case. The table is fixed, so a client cannot make it degenerate.
+fn bucket_of(name: &[u8]) -> usize {
+    let hash =
+        name.iter().take(HASHED_BYTES_MAX).fold(0_usize, |hash, byte| hash * 31 + usize::from(byte | 0x20));
+    hash % BUCKET_COUNT
 }
 
 pub(crate) fn all_specs() -> impl Iterator<Item = &'static Spec> {

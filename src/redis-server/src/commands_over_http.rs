@@ -112,7 +112,8 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     let mut out = BytesMut::new();
     let mut at = 0;
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
-        at = executor::execute_run(&shared, &mut session, commands, at, &mut out).await;
+        let run = executor::execute_run(&shared, &mut session, commands, at, &mut out);
+        at = trace::scope(trace::Protocol::Resp, Box::pin(run)).await;
         if session.client.account.is_evicted() {
             return None;
         }

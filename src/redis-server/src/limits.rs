@@ -180,3 +180,5 @@ pub const RESP_ERROR_CODES_MAX: usize = 128;
 pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
 /// The most steps for matching the channel of one message against the patterns on a node. A step takes about 1.5 ns.
 pub const PATTERN_STEPS_MAX: usize = 32 << 20;
+/// A run checks its time slice whenever it has built this many bytes of replies.
+pub(crate) const RESP_YIELD_CHECK_BYTES: usize = 8 << 10;

@@ -8,16 +8,11 @@ use quorate_commands::plan::{Applied, Context, ReadReplyBuilder, ReadResult, Wri
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_node::{ReadOk, WriteOk};
 use quorate_util::outcome::Outcome;
 
 const QUOTED_BYTES_MAX: usize = 128;
-
-/// Returns whether a read or write was not executed because the replies of its batch reached their limit.
-pub(crate) fn hit_reply_limit<T>(result: &Result<T>) -> bool {
-    matches!(result, Err(error) if error.kind == ErrorKind::TooLarge)
-}
 
 /// Builds the reply to a read from its per-key results. Consumes the whole iterator, even after an error.
 pub(crate) fn read_reply(
@@ -91,6 +86,7 @@ fn truncate_lossy(bytes: &[u8], bytes_max: usize) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_common::error::ErrorKind;
     use quorate_state::command::Reply;
 
     use super::*;

@@ -345,7 +345,7 @@ fn plan_one(
 }
 
 pub(crate) fn spans_slots(command: &Command) -> bool {
-    command.keys().any(|key| Some(key.slot()) != command.key().map(Key::slot))
+    command.only_slot().is_none() && command.key().is_some()
 }
 
 fn has_conditions(command: &Command) -> bool {

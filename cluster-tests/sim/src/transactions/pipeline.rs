@@ -4,12 +4,13 @@ use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
-use quorate_common::namespace::ReplicationMode;
+use quorate_node::Order;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Reply, Txn};
 use tokio::time::Instant;
 
 use super::request::{ListOperation, TxnResponse, TxnResult, command, done, elements, failed, to_response};
+use crate::api_paths::write_pipeline;
 use crate::request::read;
 
 /// One command of a pipeline. With several operations, it is a transaction.
@@ -24,12 +25,12 @@ pub(super) async fn execute(
     let reads: Option<Vec<Read>> = commands.iter().map(|operations| as_read(operations)).collect();
     let results: Vec<TxnResult> = match reads {
         Some(reads) => {
-            let found = node.read_pipeline(reads, commands.len(), deadline).await;
+            let found = node.read_pipeline(&reads, commands.len(), deadline).await.results;
             commands.iter().zip(found).map(|(operations, found)| read_result(operations, found)).collect()
         }
         None => {
             let writes: Vec<Command> = commands.iter().map(|operations| as_write(operations)).collect();
-            let written = node.write_pipeline(&writes, ReplicationMode::SemiSync, deadline).await;
+            let written = write_pipeline(node, &writes, Order::Pipeline, deadline).await;
             commands
                 .iter()
                 .zip(written)

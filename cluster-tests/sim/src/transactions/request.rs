@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::large_values::LargeAction;
 use super::pipeline;
 use super::pipeline::PipelineCommand;
+use crate::api_paths::execute_via;
 use crate::client::ApiPath;
-use crate::fast_path::execute_via;
 use crate::near_cache::NodeNearCache;
 use crate::request::{key, outcome_of, read};
 
@@ -107,7 +107,7 @@ impl TxnCall {
                 latched(node, watched, operations, *rereads, deadline).await
             }
             Self::Copied(operations) => copied(node, operations, deadline).await,
-            Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
+            Self::Single(operation, is_resp) => single(node, operation, *is_resp, timeout).await,
             Self::Large(list, action) => action.execute(node, list, deadline).await,
             Self::Pipeline(commands) => return pipeline::execute(node, commands, deadline).await,
         };
@@ -139,8 +139,8 @@ async fn consistent_read(
     consistency: Consistency,
     deadline: Instant,
 ) -> TxnResult {
-    let reads = keys.iter().map(|key| read(key, &Input::Get(consistency))).collect();
-    let found = node.read_consistent(reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+    let reads: Vec<_> = keys.iter().map(|key| read(key, &Input::Get(consistency))).collect();
+    let found = node.read_consistent(&reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
     let found = found.map_err(|error| (Outcome::Fail, error.to_string()))?;
     let seen = |(key, found): (&String, ReadOk)| SeenList {
         key: key.clone(),
@@ -255,14 +255,14 @@ fn to_micro_op((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp>
 async fn single(
     node: &ClusterNode,
     (key, element): &ListOperation,
-    fast_path: bool,
+    is_resp: bool,
     timeout: Duration,
 ) -> TxnResult {
     let input = match element {
         Some(element) => Input::Append { value: text(*element) },
         None => Input::Get(Consistency::Lease),
     };
-    let api = (if fast_path { ApiPath::Resp } else { ApiPath::Full }, NodeNearCache::default());
+    let api = (if is_resp { ApiPath::Resp } else { ApiPath::Full }, NodeNearCache::default());
     let result = execute_via(node, vec![(key.clone(), input)], timeout, api).await.pop();
     let result = result.ok_or_else(unexpected)?;
     if result.outcome != Outcome::Ok {

@@ -10,7 +10,8 @@ use bytes::{Buf, Bytes};
 use quorate_base::codec::{DecodeError, Decoder, put_u32};
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
 
-use super::{Command, TaggedProposal, proposals, put_proposals};
+use super::proposal::{proposals, put_proposals};
+use super::{Command, TaggedProposal};
 
 /// The version of the batch layout. Readers reject any other.
 const FORMAT: u8 = 1;

@@ -2,12 +2,17 @@
 
 use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::Key;
+use quorate_base::limits::BATCH_COMMANDS_MAX;
+use quorate_base::slot::Slot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
 use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
+
+/// The estimated overhead of a command and its reply per key, excluding the key and value.
+const KEY_EXTRA_BYTES: usize = 64;
 
 /// How a command accesses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,7 +160,8 @@ macro_rules! commands {
                 outcome.unwrap_or_else(Reply::Rejected)
             }
 
-            fn put(&self, out: &mut Vec<u8>) {
+            /// Appends the command as [`encode_commands`] encodes it.
+            pub fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $(Self::$kind(c) => {
                         out.push(<$kind as CommandKind>::TAG);
@@ -191,7 +197,12 @@ impl Command {
 
     /// Decodes nested commands. They cannot nest others, so bad input cannot overflow the stack.
     pub(super) fn read_nested(input: &mut Decoder) -> Result<Vec<Self>, DecodeError> {
-        (0..input.count()?).map(|_| Self::read_any(input, true)).collect()
+        let count = input.count()?;
+        let mut commands = Vec::with_capacity(count.min(BATCH_COMMANDS_MAX));
+        for _ in 0..count {
+            commands.push(Self::read_any(input, true)?);
+        }
+        Ok(commands)
     }
 
     /// Returns the conditions that the command checks before it does anything, each with its key.
@@ -221,7 +232,13 @@ impl Command {
 
     /// Returns the first key of the command, or `None` for a command about the group itself.
     pub fn key(&self) -> Option<&Key> {
-        self.keys().next()
+        self.own_keys().next().or_else(|| self.uses().next()).map(|(key, _)| key)
+    }
+
+    /// Returns the slot of the command's keys, or `None` if they are in several slots or there are none.
+    pub fn only_slot(&self) -> Option<Slot> {
+        let mut slots = self.keys().map(Key::slot);
+        slots.next().filter(|&first| slots.all(|slot| slot == first))
     }
 
     /// Returns every key of the command. The group must own them all. A key may appear more than once. A
@@ -304,6 +321,12 @@ impl Command {
     /// Returns the estimated payload size of the command and its reply, excluding keys.
     pub fn bytes(&self) -> usize {
         self.own_bytes() + self.nested().map(Self::bytes).sum::<usize>()
+    }
+
+    /// Returns the estimated size of the command and its reply, including keys.
+    pub fn total_bytes(&self) -> usize {
+        let keys = self.keys().map(|key| KEY_EXTRA_BYTES + key.user_key().len());
+        KEY_EXTRA_BYTES + self.bytes() + keys.sum::<usize>()
     }
 
     /// Returns the most keys that the command may create. This scales the number of expired keys removed when

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use quorate_base::NodeId;
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandKind, Rejection, Reply};
@@ -48,24 +48,39 @@ pub struct TaggedProposal {
     pub tag: ProposalTag,
     /// The positions of the commands in their batch. There is at least one.
     pub commands: Range<usize>,
+    /// If the proposal joins independent requests: where each one after the first begins, counted from the proposal's
+    /// first command, in ascending order.
+    pub request_starts: Vec<u32>,
 }
 
 impl TaggedProposal {
-    /// Returns the proposal for a batch in which `commands` further commands precede it.
-    pub fn after(&self, commands: usize) -> Self {
-        Self { tag: self.tag.clone(), commands: self.commands.start + commands..self.commands.end + commands }
+    /// Returns the proposal of a single request.
+    pub fn new(tag: ProposalTag, commands: Range<usize>) -> Self {
+        Self { tag, commands, request_starts: Vec::new() }
+    }
+
+    /// Returns the position after the request that contains the command at `position`.
+    pub(crate) fn request_end(&self, position: usize) -> usize {
+        let Range { start, end } = self.commands;
+        let next = self.request_starts.partition_point(|&offset| start + offset as usize <= position);
+        self.request_starts.get(next).map_or(end, |&offset| end.min(start + offset as usize))
     }
 }
 
-/// Appends the proposals of a batch, which must be in the order of their commands. Most proposals are a single short
-/// command, so a repeated sender is omitted and numbers are stored as differences.
-pub fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
+/// A flag of an encoded proposal: its sender differs from the previous one, and follows.
+const HAS_SENDER: u8 = 1;
+/// A flag of an encoded proposal: it ends with the starts of its requests.
+const HAS_REQUESTS: u8 = 2;
+
+/// Appends the proposals of a batch, which must be in the order of their commands. A repeated sender is omitted and numbers are stored as differences.
+pub(super) fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
     put_varint(out, proposals.len() as u64);
     let (mut last_sender, mut end) = (None, 0);
-    for TaggedProposal { tag, commands } in proposals {
+    for TaggedProposal { tag, commands, request_starts } in proposals {
         let ProposalId { sender, sequence } = tag.id;
         let is_new_sender = last_sender.replace(sender) != Some(sender);
-        out.push(u8::from(is_new_sender));
+        let is_joined = !request_starts.is_empty();
+        out.push((u8::from(is_new_sender) * HAS_SENDER) | (u8::from(is_joined) * HAS_REQUESTS));
         if is_new_sender {
             put_varint(out, sender.node);
             put_u64(out, sender.incarnation);
@@ -78,12 +93,18 @@ pub fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
         }
         put_varint(out, (commands.start - end) as u64);
         put_varint(out, commands.len() as u64);
+        if is_joined {
+            put_value(out, request_starts);
+        }
         end = commands.end;
     }
 }
 
 /// Reads what [`put_proposals`] wrote for a batch of `command_count` commands.
-pub fn proposals(input: &mut Decoder, command_count: usize) -> Result<Vec<TaggedProposal>, DecodeError> {
+pub(super) fn proposals(
+    input: &mut Decoder,
+    command_count: usize,
+) -> Result<Vec<TaggedProposal>, DecodeError> {
     let invalid = || DecodeError::Invalid("proposal tag");
     let advance = |position: usize, by: u64| {
         let moved = usize::try_from(by).ok().and_then(|by| position.checked_add(by));
@@ -93,7 +114,11 @@ pub fn proposals(input: &mut Decoder, command_count: usize) -> Result<Vec<Tagged
     let mut proposals = Vec::with_capacity(count.min(command_count));
     let (mut sender, mut end) = (None, 0);
     for _ in 0..count {
-        if input.bool()? {
+        let flags = input.u8()?;
+        if flags & !(HAS_SENDER | HAS_REQUESTS) != 0 {
+            return Err(invalid());
+        }
+        if flags & HAS_SENDER != 0 {
             sender = Some(Sender { node: input.varint()?, incarnation: input.u64()? });
         }
         let id = ProposalId { sender: sender.ok_or_else(invalid)?, sequence: input.varint()? };
@@ -105,7 +130,8 @@ pub fn proposals(input: &mut Decoder, command_count: usize) -> Result<Vec<Tagged
             return Err(invalid());
         }
         let tag = ProposalTag { id, acknowledged_below, acknowledged };
-        proposals.push(TaggedProposal { tag, commands: start..end });
+        let request_starts = if flags & HAS_REQUESTS == 0 { Vec::new() } else { input.value()? };
+        proposals.push(TaggedProposal { tag, commands: start..end, request_starts });
     }
     Ok(proposals)
 }

@@ -91,7 +91,7 @@ impl Txn {
 
     /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes all writes.
     fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
-        self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
+        self.all_keys().try_for_each(|key| map.check_owner(key.slot()))?;
         // Otherwise a rename could delete its source without writing its destination.
         for id in self.commands.iter().filter_map(Command::staged_id) {
             map.staged.get(id)?;

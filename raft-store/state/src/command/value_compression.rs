@@ -57,7 +57,7 @@ impl Set {
 
 impl Command {
     /// Returns the command with its `Set` values compressed, or `None` if none qualifies.
-    pub(super) fn with_compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
+    pub fn with_compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
         match self {
             Self::Set(set) => set.compressed(threshold).map(Self::Set),
             Self::CompareAndSet(CompareAndSet { only, set }) => {

@@ -12,10 +12,11 @@ use quorate_base::limits::{
     VALUE_BYTES_CEILING, WORK_BYTES_MAX,
 };
 use quorate_base::mutant;
+use quorate_base::slot::Slot;
 
 use super::active_expiry::remove_expired;
 use super::leaf::FoundRecord;
-use super::lookup::{PREFETCH_BATCH, PREFETCH_MIN};
+use super::lookup::PREFETCH_BATCH;
 use super::migration::source::finish_release;
 use super::record::{RecordValue, Stamp};
 use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, revoke_fill_lease, used_slots};
@@ -58,8 +59,8 @@ impl<'a> Change<'a> {
 /// The commands of a log entry that their senders will retry. Later commands of the same sender must not overtake them.
 #[derive(Debug, Default)]
 struct Retried {
-    /// The end of the latest proposal with such a command, and the rejection. The rest of that proposal is retried too.
-    proposal: Option<(usize, Rejection)>,
+    /// The end of the latest request with such a command, and the rejection. The rest of that request is retried too.
+    request: Option<(usize, Rejection)>,
     /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is unknown, so they
     /// keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
     keys: BTreeMap<Key, Rejection>,
@@ -67,7 +68,7 @@ struct Retried {
 
 impl Retried {
     fn rejection_of(&self, position: usize, command: &Command) -> Option<Rejection> {
-        match &self.proposal {
+        match &self.request {
             Some((end, rejection)) if position < *end => command.key().map(|_| rejection.clone()),
             _ if self.keys.is_empty() => None,
             _ => command.keys().find_map(|key| self.keys.get(key)).cloned(),
@@ -78,7 +79,7 @@ impl Retried {
         let Reply::Rejected(rejection @ (Rejection::Locked | Rejection::NotOwner)) = reply else { return };
         let index = proposals.partition_point(|proposal| proposal.commands.end <= position);
         match proposals.get(index).filter(|proposal| proposal.commands.contains(&position)) {
-            Some(proposal) => self.proposal = Some((proposal.commands.end, rejection.clone())),
+            Some(proposal) => self.request = Some((proposal.request_end(position), rejection.clone())),
             None => self.keys.extend(command.keys().map(|key| (key.clone(), rejection.clone()))),
         }
     }
@@ -152,7 +153,7 @@ impl TtlMap {
         observe(None);
         self.last_entry_bytes = charged_bytes + work_bytes;
         let mut buffer = Vec::new();
-        for TaggedProposal { tag, commands } in proposals {
+        for TaggedProposal { tag, commands, .. } in proposals {
             if !refused.contains(&commands.start) {
                 self.sessions.store(tag.id, self.keyspace.time_ms(), &replies[commands.clone()], &mut buffer);
             }
@@ -215,16 +216,11 @@ impl TtlMap {
         mut apply: impl FnMut(&mut Self, usize, &Command, Option<KeyLocation<'_>>) -> Reply,
     ) -> Vec<Reply> {
         let mut replies = Vec::with_capacity(commands.len());
-        let mut locations = Vec::with_capacity(commands.len().min(PREFETCH_BATCH));
+        let mut locations = Vec::new();
         for chunk in commands.chunks(PREFETCH_BATCH) {
-            let should_prefetch = chunk.len() >= PREFETCH_MIN;
-            locations.clear();
-            locations.extend(
-                chunk.iter().map(|command| command.key().filter(|_| should_prefetch).map(KeyLocation::of)),
-            );
-            self.keyspace.slots().prefetch(&locations);
-            for (command, at) in chunk.iter().zip(&locations) {
-                replies.push(apply(self, replies.len(), command, *at));
+            self.locate(chunk.iter().map(Command::key), &mut locations);
+            for (index, command) in chunk.iter().enumerate() {
+                replies.push(apply(self, replies.len(), command, locations.get(index).copied().flatten()));
             }
         }
         replies
@@ -233,12 +229,8 @@ impl TtlMap {
     /// Returns whether a key meets a condition now. It does not if the group does not own the slot, or if
     /// the removal of due fields is about to change it.
     pub fn meets(&self, key: &Key, condition: Condition) -> bool {
-        self.meets_in_place(key.into(), condition)
-    }
-
-    /// Like [`Self::meets`], for a borrowed key.
-    pub fn meets_in_place(&self, key: super::KeyRef<'_>, condition: Condition) -> bool {
-        self.admit(key.into(), condition).is_ok() && self.view().fields_due_since(key, 0).is_none()
+        self.admit(KeyLocation::of(key), condition).is_ok()
+            && self.view().fields_due_since(key.into(), 0).is_none()
     }
 
     /// Checks that the group owns the key's slot and that the condition is met. Returns the key's entry,
@@ -248,9 +240,7 @@ impl TtlMap {
         at: KeyLocation<'_>,
         condition: Condition,
     ) -> Result<Option<FoundRecord<'_>>, Rejection> {
-        if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
-            return Err(Rejection::NotOwner);
-        }
+        self.check_owner(at.slot)?;
         let current = self.view().visible(at);
         if condition == Condition::StringOrAbsent && current.is_some_and(|found| found.record.is_collection) {
             return Err(Rejection::WrongType);
@@ -263,6 +253,10 @@ impl TtlMap {
         condition
             .check(current.map(|found| found.record.stamp.version), || self.keyspace.tombstone_version(at))?;
         Ok(current)
+    }
+
+    pub(crate) fn check_owner(&self, slot: Slot) -> Result<(), Rejection> {
+        if self.keyspace.owns(slot) || mutant!(ServeUnownedSlot) { Ok(()) } else { Err(Rejection::NotOwner) }
     }
 
     /// Like [`Self::admit`], but rejects collections.

@@ -1,14 +1,17 @@
 //! Heavy reads, which return a copy-on-write clone of their value, so that the reader can do the work without the map's
 //! lock. Commands in the log never defer their reads, so nothing here affects the replicated state.
 
+use std::borrow::Borrow;
+
 use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES};
+use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, FoundInPlace, FoundRecord, KeyLocation, Lookup, TtlMap, ValuePart};
+use super::lookup::{PREFETCH_BATCH, PREFETCH_MIN};
+use super::{Entry, FoundInPlace, FoundRecord, KeyLocation, Lookup, Position, TtlMap, ValuePart};
 use crate::collection::{CollectionCall, CollectionReply, Selection};
 use crate::command::Content;
 use crate::reply_budget::ReplyBudget;
@@ -58,18 +61,65 @@ impl TtlMap {
         }
     }
 
-    /// Returns the most work that [`Self::get_or_defer`] does besides copying the result, in bytes.
-    pub fn read_work_bytes(&self, key: &Key, part: &ValuePart) -> usize {
-        part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES))
-    }
-
     /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the entry to
     /// [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
     pub fn get_or_defer(&self, key: &Key, part: &ValuePart) -> Lookup {
-        match self.view().look_up(KeyLocation::of(key)) {
+        self.get_or_defer_at(KeyLocation::of(key), key, part)
+    }
+
+    fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
+        match self.view().look_up(at) {
             FoundInPlace::Hit(found) => Lookup::Hit(read_or_defer(found, key, part)),
-            FoundInPlace::Miss | FoundInPlace::Locked => Lookup::Miss,
+            FoundInPlace::Miss => Lookup::Miss,
             FoundInPlace::NotOwner => Lookup::NotOwner,
+        }
+    }
+
+    /// Reads keys in order, like [`Self::get_or_defer`], and calls `on_hit` with the index and the position of each one
+    /// that exists. Stops after [`READ_WORK_BYTES_MAX`] of work, or before the results exceed `bytes_max`, but returns at
+    /// least one. This is faster than single lookups because of prefetching.
+    pub fn get_many(
+        &self,
+        keys: &[(impl Borrow<Key>, ValuePart)],
+        bytes_max: usize,
+        mut on_hit: impl FnMut(usize, Position),
+    ) -> Vec<Lookup> {
+        let (mut bytes, mut work_bytes, mut found) = (0, 0, Vec::with_capacity(keys.len()));
+        let mut locations = Vec::new();
+        for chunk in keys.chunks(PREFETCH_BATCH) {
+            self.locate(chunk.iter().map(|(key, _)| Some(key.borrow())), &mut locations);
+            for (index, (key, part)) in chunk.iter().enumerate() {
+                let key = key.borrow();
+                let at = locations.get(index).copied().flatten().unwrap_or_else(|| KeyLocation::of(key));
+                let one = self.get_or_defer_at(at, key, part);
+                if let Lookup::Hit(entry) = &one {
+                    bytes += entry.unshared_bytes();
+                    if bytes > bytes_max && !found.is_empty() {
+                        return found;
+                    }
+                    on_hit(found.len(), Position { slot: at.slot, hash: at.hash });
+                }
+                found.push(one);
+                work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
+                if work_bytes > READ_WORK_BYTES_MAX {
+                    return found;
+                }
+            }
+        }
+        found
+    }
+
+    /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if they are too few
+    /// for that to pay off.
+    pub(super) fn locate<'k>(
+        &self,
+        keys: impl ExactSizeIterator<Item = Option<&'k Key>>,
+        locations: &mut Vec<Option<KeyLocation<'k>>>,
+    ) {
+        locations.clear();
+        if keys.len() >= PREFETCH_MIN {
+            locations.extend(keys.map(|key| key.map(KeyLocation::of)));
+            self.keyspace.slots().prefetch(locations);
         }
     }
 }

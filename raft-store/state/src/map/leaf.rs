@@ -275,6 +275,7 @@ impl Leaf {
         Some((*bytes.first()?, *bytes.last()?))
     }
 
+    #[inline]
     pub(crate) fn at(&self, at: usize) -> FoundRecord<'_> {
         let record = self.page.record(at);
         let large =

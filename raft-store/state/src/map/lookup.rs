@@ -8,9 +8,10 @@
 //! No step branches on what it reads, least of all on keys, because a misprediction would discard the loads
 //! already started for later commands. Prefetching changes nothing and affects no result.
 
+use quorate_base::key::Key;
 use quorate_base::mutant;
 
-use super::{FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Position, Slots, Transactions};
+use super::{FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Slots, Transactions};
 use crate::command::Condition;
 
 /// The result of a zero-copy lookup, which borrows from the map.
@@ -22,8 +23,6 @@ pub enum FoundInPlace<'a> {
     Miss,
     /// The group does not own the slot.
     NotOwner,
-    /// A cross-group transaction has a write intent on the key.
-    Locked,
 }
 
 /// A read-only view of the keys as clients see them, as of group time. An entry's visibility depends on the
@@ -44,47 +43,15 @@ impl<'a> KeyView<'a> {
         Self { keyspace, txns, invalidations }
     }
 
-    /// Looks up keys as of group time, and passes each position and result to `visit` in order, until it
-    /// returns `false`. A batch is faster than single lookups because of prefetching.
-    pub fn read_in_place<'k>(
-        &self,
-        keys: impl IntoIterator<Item = KeyRef<'k>>,
-        mut visit: impl FnMut(Position, FoundInPlace<'_>) -> bool,
-    ) {
-        let (mut keys, mut locations) = (keys.into_iter().fuse(), [None; PREFETCH_BATCH]);
-        loop {
-            let mut count = 0;
-            for (location, key) in locations.iter_mut().zip(keys.by_ref()) {
-                *location = Some(key.into());
-                count += 1;
-            }
-            let chunk = &locations[..count];
-            self.keyspace.slots().prefetch(chunk);
-            let found =
-                |at| if self.txns.has_write_intent(at) { FoundInPlace::Locked } else { self.look_up(at) };
-            let position = |at: &KeyLocation<'_>| Position { slot: at.slot, hash: at.hash };
-            if !chunk.iter().flatten().all(|at| visit(position(at), found(*at))) || count < locations.len() {
-                return;
-            }
+    /// Returns the condition that a key has not changed since now, or `None` if it is locked or not owned.
+    pub fn unchanged_condition(&self, key: &Key) -> Option<Condition> {
+        let at = KeyLocation::of(key);
+        match self.look_up(at) {
+            _ if self.txns.has_write_intent(at) => None,
+            FoundInPlace::Hit(found) => Some(Condition::Version(found.record.stamp.version)),
+            FoundInPlace::Miss => Some(Condition::AbsentSince(self.keyspace.version())),
+            FoundInPlace::NotOwner => None,
         }
-    }
-
-    /// Returns, for each key, the condition that it has not changed since now, or `None` if the key is locked or not
-    /// owned.
-    pub fn unchanged_conditions<'k>(
-        &self,
-        keys: impl IntoIterator<Item = KeyRef<'k>>,
-    ) -> Vec<Option<Condition>> {
-        let mut conditions = Vec::new();
-        self.read_in_place(keys, |_, found| {
-            conditions.push(match found {
-                FoundInPlace::Hit(found) => Some(Condition::Version(found.record.stamp.version)),
-                FoundInPlace::Miss => Some(Condition::AbsentSince(self.keyspace.version())),
-                FoundInPlace::Locked | FoundInPlace::NotOwner => None,
-            });
-            true
-        });
-        conditions
     }
 
     /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes effect only
@@ -95,6 +62,7 @@ impl<'a> KeyView<'a> {
         pending.into_iter().chain(self.fields_due_since(key, now_ms)).min()
     }
 
+    #[inline]
     pub(super) fn look_up(&self, at: KeyLocation<'_>) -> FoundInPlace<'a> {
         if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
             return FoundInPlace::NotOwner;
@@ -102,6 +70,7 @@ impl<'a> KeyView<'a> {
         self.visible(at).map_or(FoundInPlace::Miss, FoundInPlace::Hit)
     }
 
+    #[inline]
     pub(super) fn visible(&self, at: KeyLocation<'_>) -> Option<FoundRecord<'a>> {
         self.keyspace.find(at).filter(|found| self.is_alive(found))
     }
@@ -126,15 +95,26 @@ impl Slots {
         if locations.len() < PREFETCH_MIN {
             return;
         }
-        let locations = locations.iter().flatten();
-        let tables: Vec<_> = locations.filter_map(|at| Some((at, self.table(at.slot)?))).collect();
-        let roots = tables.iter().fold(0, |all, (_, table)| all ^ table.root_hashes());
-        let leaves = tables.iter().filter_map(|(at, table)| Some((at.hash, table.near(at.hash)?)));
-        let leaves: Vec<_> = leaves.collect();
-        let counts: usize = leaves.iter().map(|(_, leaf)| leaf.count()).sum();
-        let records: Vec<_> = leaves.iter().map(|(hash, leaf)| (leaf, leaf.guess(*hash))).collect();
-        let starts: usize = records.iter().map(|(leaf, at)| leaf.start(*at)).sum();
-        let edges = records.iter().filter_map(|(leaf, at)| leaf.edges(*at));
+        let locations = &locations[..locations.len().min(PREFETCH_BATCH)];
+        let mut tables = [None; PREFETCH_BATCH];
+        for (table, at) in tables.iter_mut().zip(locations.iter().flatten()) {
+            *table = self.table(at.slot).map(|table| (at.hash, table));
+        }
+        let tables = &tables[..locations.len()];
+        let roots = tables.iter().flatten().fold(0, |all, (_, table)| all ^ table.root_hashes());
+        let mut leaves = [None; PREFETCH_BATCH];
+        for (leaf, (hash, table)) in leaves.iter_mut().zip(tables.iter().flatten()) {
+            *leaf = table.near(*hash).map(|leaf| (*hash, leaf));
+        }
+        let leaves = &leaves[..locations.len()];
+        let counts: usize = leaves.iter().flatten().map(|(_, leaf)| leaf.count()).sum();
+        let mut records = [None; PREFETCH_BATCH];
+        for (record, (hash, leaf)) in records.iter_mut().zip(leaves.iter().flatten()) {
+            *record = Some((*leaf, leaf.guess(*hash)));
+        }
+        let records = records[..locations.len()].iter().flatten();
+        let starts: usize = records.clone().map(|(leaf, at)| leaf.start(*at)).sum();
+        let edges = records.filter_map(|(leaf, at)| leaf.edges(*at));
         let edges = edges.fold(0, |all, (first, last)| all ^ first ^ last);
         // Without `black_box`, the compiler would remove the prefetching reads as unused.
         std::hint::black_box((roots, counts, starts, edges));

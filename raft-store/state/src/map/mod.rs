@@ -261,7 +261,7 @@ impl TtlMap {
     pub fn get_part(&self, key: &Key, part: &ValuePart) -> Lookup {
         match self.view().look_up(KeyLocation::of(key)) {
             FoundInPlace::Hit(found) => Lookup::Hit(found.to_part(part, &mut ReplyBudget::default())),
-            FoundInPlace::Miss | FoundInPlace::Locked => Lookup::Miss,
+            FoundInPlace::Miss => Lookup::Miss,
             FoundInPlace::NotOwner => Lookup::NotOwner,
         }
     }

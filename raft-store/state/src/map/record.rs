@@ -149,6 +149,7 @@ pub(crate) fn put_head(
 
 impl<'a> Record<'a> {
     /// Reads and checks the record at the start of `bytes`, up to its value.
+    #[inline(always)]
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut input = Input(bytes);
         let flags = input.byte()?;
@@ -190,6 +191,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the content type of a string value.
+    #[inline]
     pub(crate) fn content(&self) -> Content {
         let base = self.uncompressed_content();
         if self.is_compressed { Content::Compressed(Box::new(base)) } else { base }
@@ -203,7 +205,7 @@ impl<'a> Record<'a> {
             2 => Content::Text,
             _ => Content::Media(Bytes::copy_from_slice(media)),
         };
-        base.tagged(Tags::from_bytes(tags))
+        if tags.is_empty() { base } else { base.tagged(Tags::from_bytes(tags)) }
     }
 
     pub(crate) fn tags(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
@@ -318,13 +320,16 @@ fn varint_in(word: u64) -> Option<(u64, usize)> {
     Some((fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, len))
 }
 
-/// The bytes that are left to read.
+/// The bytes that are left to read. Every lookup decodes a record, and calls would double that cost, so the common steps
+/// are inlined.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
+    #[inline(always)]
     fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let short = DecodeError::UnexpectedEnd { need: len, have: self.0.len() };
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(short)?;
+        let Some((taken, rest)) = self.0.split_at_checked(len) else {
+            return Err(DecodeError::UnexpectedEnd { need: len, have: self.0.len() });
+        };
         self.0 = rest;
         Ok(taken)
     }
@@ -334,6 +339,7 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a varint, which must have the shortest form.
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, DecodeError> {
         match self.0 {
             [byte @ ..0x80, rest @ ..] => {
@@ -344,6 +350,7 @@ impl<'a> Input<'a> {
         }
     }
 
+    #[inline(always)]
     fn long_varint(&mut self) -> Result<u64, DecodeError> {
         if let Some(word) = self.0.first_chunk()
             && let Some((value, len)) = varint_in(u64::from_le_bytes(*word))
@@ -355,6 +362,7 @@ impl<'a> Input<'a> {
     }
 
     /// The slow path, for the end of the input and for varints of nine or ten bytes.
+    #[cold]
     fn any_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0;
         for (at, &byte) in self.0.iter().enumerate().take(10) {
@@ -374,6 +382,7 @@ impl<'a> Input<'a> {
         })
     }
 
+    #[inline(always)]
     fn key(&mut self, flags: u8) -> Result<KeyRef<'a>, DecodeError> {
         let (mut namespace, has_namespace) = (0, flags & HAS_NAMESPACE != 0);
         if has_namespace {
@@ -387,6 +396,7 @@ impl<'a> Input<'a> {
         Ok(KeyRef { namespace, user_key: self.take(len)? })
     }
 
+    #[inline(always)]
     fn stamp(&mut self, flags: u8) -> Result<Stamp, DecodeError> {
         let (version, created_ms) = (self.varint()?, self.varint()?);
         let later = if flags & WAS_MODIFIED == 0 { 0 } else { self.varint()? };

@@ -234,7 +234,7 @@ impl Backups {
         let replica = self.storage.replica(group)?;
         replica
             .reads()
-            .confirm(LeadershipProof::Quorum)
+            .confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT)
             .await
             .map_err(|error| not_leader_error(group, error))?;
         let map = replica.map().read().frozen_view();
@@ -262,7 +262,7 @@ impl Backups {
         let replica = self.storage.replica(group)?;
         replica
             .reads()
-            .confirm(LeadershipProof::Quorum)
+            .confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT)
             .await
             .map_err(|error| not_leader_error(group, error))?;
         let map = replica.map().read();

@@ -246,7 +246,8 @@ impl Membership {
         // Read the metadata before confirming leadership. The membership is then at least as new as the
         // metadata, so the compare-and-set cannot undo a later change.
         let (mut metadata, version) = self.metadata.read().await?;
-        let confirmed = group.reads().confirm(LeadershipProof::Quorum).await;
+        let confirmed =
+            group.reads().confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         if let Some(replicas) = corrected(&metadata, group) {
             metadata.groups.insert(group.id(), replicas);

@@ -226,7 +226,11 @@ impl<'a> Destination<'a> {
             sent: SentCollections::new(copier.requests.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
-        let confirmed = followed.replica().reads().confirm(LeadershipProof::Quorum).await;
+        let confirmed = followed
+            .replica()
+            .reads()
+            .confirm(LeadershipProof::Quorum, Instant::now() + REQUEST_TIMEOUT_DEFAULT)
+            .await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         let begins = Some(followed.slots().clone());
         let begin = Command::CopySlots(CopySlots { id, start: begins, keys: Vec::new() });

@@ -221,7 +221,8 @@ impl Migration {
         // Read the metadata before confirming leadership, so that the ownership is at least as new. Otherwise
         // a slot that has since moved could be recorded for the wrong group.
         let (mut metadata, version) = self.metadata.read().await?;
-        let confirmed = group.reads().confirm(LeadershipProof::Quorum).await;
+        let confirmed =
+            group.reads().confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         let (epoch, owned) = {
             let map = group.map().read();

@@ -5,11 +5,10 @@ use quorate_base::GroupId;
 use quorate_common::api_types::OperationState;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
-use quorate_common::trace::Protocol;
 use quorate_group::Batch;
 use quorate_node::{Read, ReadOk};
 use quorate_state::command::{Command, Decide, Expiry, Prepare, Txn, TxnId};
-use quorate_state::map::{KeyRef, ValuePart};
+use quorate_state::map::ValuePart;
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster, read, set, until, write};
@@ -23,26 +22,8 @@ async fn follower_of(cluster: &TestCluster, group: GroupId) -> &ClusterNode {
     cluster.at(cluster.leader(group).await % 3 + 1)
 }
 
-/// Returns the values of the leading keys that the fast path reads.
-async fn read_in_place(node: &ClusterNode, names: &[&str]) -> Vec<Option<Bytes>> {
-    let keys: Vec<_> = names.iter().copied().map(key).collect();
-    let mut values = Vec::new();
-    if let Some(reads) = node.confirm_reads(keys.iter().map(KeyRef::from), Consistency::Linearizable).await {
-        node.read_in_place(&reads, Protocol::Resp, |value| {
-            values.push(value.map(Bytes::copy_from_slice));
-            true
-        });
-    }
-    values
-}
-
-/// Checks a key through the fast path, which may decline it, and through the general path.
 async fn assert_value(node: &ClusterNode, name: &str, expected: Option<&'static str>) {
-    let expected = expected.map(Bytes::from);
-    for found in read_in_place(node, &[name]).await {
-        assert_eq!(found, expected);
-    }
-    assert_eq!(read(node, name, Consistency::Linearizable).await.unwrap(), expected);
+    assert_eq!(read(node, name, Consistency::Linearizable).await.unwrap(), expected.map(Bytes::from));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -141,11 +122,9 @@ async fn reads_in_several_groups_see_continuous_writes_in_order() {
     let reader = async {
         for round in 0..45 {
             let node = cluster.at(round % 3 + 1);
-            let pipeline = numbers(node.read_pipeline(reads.clone(), 2, within(LONG)).await);
-            let snapshot = numbers(node.read_consistent(reads.clone(), within(LONG)).await);
-            let in_place = read_in_place(node, &names).await;
-            let in_place: Vec<u64> = in_place.iter().map(|value| number(value.as_ref())).collect();
-            assert!(pipeline.is_sorted() && in_place.is_sorted(), "{pipeline:?}, {in_place:?}");
+            let pipeline = numbers(node.read_pipeline(&reads, 2, within(LONG)).await.results);
+            let snapshot = numbers(node.read_consistent(&reads, within(LONG)).await);
+            assert!(pipeline.is_sorted(), "{pipeline:?}");
             assert!((snapshot[0]..=snapshot[0] + 1).contains(&snapshot[1]), "{snapshot:?}");
         }
     };

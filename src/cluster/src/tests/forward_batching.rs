@@ -49,20 +49,22 @@ async fn concurrent_writes_are_batched_and_get_their_own_replies() {
 async fn rejected_batch_is_retried_individually() {
     let full = Error::not_applied(ErrorKind::QuotaExceeded, "full").group(REMOTE_GROUP);
     let returned = full.clone();
-    let (outcomes, calls) = two_at_once(move |call| match call {
+    let (mut outcomes, calls) = two_at_once(move |call| match call {
         3 => written(&Ok(replied(&[Reply::Done]))),
         _ => written(&Err(Declined::Error(returned.clone()))),
     })
     .await;
+    // The two are sent again concurrently, so either may arrive first.
+    outcomes.sort_by_key(Result::is_ok);
     assert_eq!(outcomes, [Err(full), Ok(replied(&[Reply::Done]))]);
     assert_eq!(calls, 3);
 }
 
 #[tokio::test]
-async fn each_write_of_a_batch_with_an_unknown_outcome_is_recovered() {
+async fn batch_with_an_unknown_outcome_is_recovered_as_a_whole() {
     let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
     let too_short = written(&Ok(replied(&[Reply::Done])));
-    let stored = replied(&[Reply::Length(1)]);
+    let stored = replied(&[Reply::Length(1), Reply::Length(2)]);
     let mut encoded = Vec::new();
     put_replies(&mut encoded, &stored);
     let recovered = written(&Ok(replied(&[Reply::Recovered(encoded.into())])));
@@ -71,6 +73,6 @@ async fn each_write_of_a_batch_with_an_unknown_outcome_is_recovered() {
         let recovered = recovered.clone();
         let results =
             two_at_once(move |call| if call == 1 { first.clone() } else { recovered.clone() }).await;
-        assert_eq!(results, ([Ok(stored.clone()), Ok(stored.clone())], 3));
+        assert_eq!(results, ([Ok(replied(&[Reply::Length(1)])), Ok(replied(&[Reply::Length(2)]))], 2));
     }
 }

@@ -26,7 +26,6 @@ mod rebalance;
 mod rejoin;
 mod replica_gc;
 mod routing;
-mod set_fast_path;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod snapshot_metrics;
@@ -36,5 +35,6 @@ mod stale_leader_hint;
 mod stale_read;
 mod task_supervision;
 mod txn;
+mod unowned_slots;
 mod watch;
 mod zones;

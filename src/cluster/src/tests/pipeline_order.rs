@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_common::api_types::OperationState;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_node::{Read, WriteOk};
+use quorate_node::{Completed, Order, Read, Stop, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Incr, Rejection, Rename, Reply, Txn};
 use quorate_state::map::ValuePart;
 
@@ -38,7 +38,7 @@ fn beside(other: &Key, name: &str) -> Key {
 }
 
 async fn pipeline(node: &ClusterNode, commands: &[Command]) -> Vec<Result<WriteOk>> {
-    node.write_pipeline(commands, ReplicationMode::SemiSync, within(LONG)).await
+    node.write_pipeline(commands, Order::Pipeline, ReplicationMode::SemiSync, within(LONG)).await.results
 }
 
 /// Executes all commands, resubmitting those that were cut off.
@@ -46,12 +46,8 @@ async fn replies(node: &ClusterNode, commands: &[Command]) -> Vec<Reply> {
     let mut replies = Vec::new();
     while replies.len() < commands.len() {
         let results = pipeline(node, &commands[replies.len()..]).await;
-        let is_cut =
-            |result: &Result<WriteOk>| matches!(result, Err(error) if error.kind == ErrorKind::TooLarge);
-        assert!(!is_cut(&results[0]));
-        replies.extend(
-            results.into_iter().take_while(|result| !is_cut(result)).map(|result| result.unwrap().reply),
-        );
+        assert!(!results.is_empty());
+        replies.extend(results.into_iter().map(|result| result.unwrap().reply));
     }
     replies
 }
@@ -156,15 +152,16 @@ async fn large_replies_cut_off_a_suffix_that_has_not_taken_effect() {
     let count = beside(&keys[0], "count");
     let commands: Vec<Command> =
         keys.iter().cycle().take(64).flat_map(|key| [incr(&count), get(key)]).collect();
-    let results = pipeline(node, &commands).await;
-    let executed = results.iter().take_while(|result| result.is_ok()).count();
+    let Completed { results, stop } =
+        node.write_pipeline(&commands, Order::Pipeline, ReplicationMode::SemiSync, within(LONG)).await;
+    let executed = results.len();
     assert!((1..commands.len()).contains(&executed), "{executed}");
-    assert!(results[..executed].iter().flatten().all(|done| !matches!(done.reply, Reply::Rejected(_))));
     assert!(
-        results[executed..]
+        results
             .iter()
-            .all(|result| matches!(result, Err(error) if error.kind == ErrorKind::TooLarge))
+            .all(|result| result.as_ref().is_ok_and(|done| !matches!(done.reply, Reply::Rejected(_))))
     );
+    assert_eq!(stop, Some(Stop::Limit));
     assert_eq!(counter(node, &count).await, executed.div_ceil(2));
 }
 

@@ -43,7 +43,7 @@ async fn values(node: &ClusterNode, keys: &[Key]) -> Vec<Option<String>> {
         max_staleness: None,
         part: ValuePart::Full,
     };
-    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
+    let found = node.read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), within(LONG)).await;
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
     found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
 }
@@ -269,7 +269,7 @@ fn increment(key: &Key) -> Command {
 
 async fn read_all(node: &ClusterNode, keys: &[Key]) -> Vec<quorate_node::ReadOk> {
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
-    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
+    let found = node.read_consistent(&keys.iter().map(read).collect::<Vec<_>>(), within(LONG)).await;
     found.into_iter().map(Result::unwrap).collect()
 }
 

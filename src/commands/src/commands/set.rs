@@ -133,7 +133,7 @@ fn set(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 /// Converts the store's reply to a `SET` without the `GET` option.
-pub fn set_reply(reply: Reply) -> Value {
+fn set_reply(reply: Reply) -> Value {
     conditional_reply(reply, Value::OK, Value::Null)
 }
 

@@ -9,8 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Value;
 
-/// The maximum length of a 64-bit integer in decimal, including its sign.
-const DIGITS_MAX: usize = 20;
+/// The maximum length of a line with a type byte and a 64-bit integer.
+const HEADER_BYTES_MAX: usize = 23;
 /// The prefix that marks a verbatim string as plain text.
 const VERBATIM_KIND: &[u8] = b"txt:";
 
@@ -181,21 +181,24 @@ pub fn command(out: &mut impl BufMut, arguments: &[impl AsRef<[u8]>]) {
 }
 
 fn header(out: &mut impl BufMut, kind: u8, number: i64) {
-    out.put_u8(kind);
-    if number < 0 {
-        out.put_u8(b'-');
-    }
-    let (mut digits, mut at, mut remaining) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
+    // The line is built from its end, and appended in one piece.
+    let mut line = [0; HEADER_BYTES_MAX];
+    let (mut at, mut remaining) = (HEADER_BYTES_MAX - 2, number.unsigned_abs());
+    line[at..].copy_from_slice(b"\r\n");
     loop {
         at -= 1;
-        digits[at] = b'0' + (remaining % 10) as u8;
+        line[at] = b'0' + (remaining % 10) as u8;
         remaining /= 10;
         if remaining == 0 {
             break;
         }
     }
-    out.put_slice(&digits[at..]);
-    out.put_slice(b"\r\n");
+    if number < 0 {
+        at -= 1;
+        line[at] = b'-';
+    }
+    line[at - 1] = kind;
+    out.put_slice(&line[at - 1..]);
 }
 
 fn length(out: &mut impl BufMut, kind: u8, len: usize) {

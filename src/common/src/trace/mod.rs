@@ -12,8 +12,8 @@ mod slow_log;
 mod span;
 
 pub use request_stats::{
-    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, client, current_trace, is_recording,
-    protocol, record, record_key, with_context,
+    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, client, current_trace, end_request,
+    protocol, record, record_access, scope, set_trace, with_context,
 };
 pub use slow_log::{LoggedKey, SlowLog, SlowLogEntry, SlowRequest};
 pub use span::{RequestTrace, TARGET, enabled, is_valid_request_id};

@@ -1,15 +1,15 @@
 //! Per-request statistics, stored in a task-local: what the request accesses and how long each step took.
 //!
-//! A protocol adapter wraps each request in [`with_context`]. Lower layers then call [`record`] without needing an
+//! A protocol adapter wraps each request in [`with_context`], or a whole connection in [`scope`]. Lower layers then call [`record`] without needing an
 //! extra argument. Statistics recorded from other tasks are dropped, which is harmless.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_base::key::NamespaceId;
+use quorate_base::key::Key;
 use tracing::Instrument as _;
 
 use super::slow_log::LoggedKey;
@@ -77,6 +77,16 @@ pub struct RequestTimings {
     pub blocked: Duration,
 }
 
+impl RequestTimings {
+    /// Adds the timings of a batch that the request was part of.
+    pub fn include(&mut self, batch: &Self) {
+        self.queued = self.queued.max(batch.queued);
+        self.applied = self.applied.max(batch.applied);
+        self.read_index = self.read_index.max(batch.read_index);
+        self.forwarded = self.forwarded.max(batch.forwarded);
+    }
+}
+
 /// The statistics of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestStats {
@@ -108,9 +118,9 @@ impl RequestStats {
 pub struct RequestContext {
     protocol: Protocol,
     trace: Option<Arc<RequestTrace>>,
-    stats: Cell<RequestStats>,
+    stats: RequestStats,
     /// The request's first key. Recorded only if the protocol adapter asks for it.
-    key: Option<RefCell<Option<LoggedKey>>>,
+    key: Option<Option<LoggedKey>>,
     client: Option<SocketAddr>,
 }
 
@@ -121,8 +131,8 @@ impl RequestContext {
         Self {
             protocol,
             trace,
-            stats: Cell::default(),
-            key: capture_key.then(RefCell::default),
+            stats: RequestStats::default(),
+            key: capture_key.then_some(None),
             client: None,
         }
     }
@@ -134,7 +144,12 @@ impl RequestContext {
 }
 
 tokio::task_local! {
-    static REQUEST: RequestContext;
+    /// It is boxed, because tokio moves a task-local value twice for each poll.
+    static REQUEST: Box<RefCell<RequestContext>>;
+}
+
+fn with_request<T>(use_request: impl FnOnce(&mut RequestContext) -> T) -> Option<T> {
+    REQUEST.try_with(|request| use_request(&mut request.borrow_mut())).ok()
 }
 
 /// Runs `work` in the context of `request`. Returns its output, the recorded statistics, and the first key if
@@ -146,50 +161,58 @@ pub async fn with_context<F: Future>(
     let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
     let work = async {
         let output = work.await;
-        let (stats, key) =
-            REQUEST.with(|request| (request.stats.get(), request.key.as_ref().and_then(RefCell::take)));
-        (output, stats, key)
-    }
-    .instrument(span);
-    REQUEST.scope(request, work).await
+        (output, end_request(), with_request(|request| request.key.take()).flatten().flatten())
+    };
+    REQUEST.scope(Box::new(RefCell::new(request)), work.instrument(span)).await
+}
+
+/// Runs `work`, which executes one request after the other, and calls [`end_request`] after each.
+pub fn scope<F: Future>(protocol: Protocol, work: F) -> impl Future<Output = F::Output> {
+    REQUEST.scope(Box::new(RefCell::new(RequestContext::new(protocol, None, false))), work)
+}
+
+/// Sets the trace of the next request in a [`scope`].
+pub fn set_trace(trace: Arc<RequestTrace>) {
+    with_request(|request| request.trace = Some(trace));
+}
+
+/// Returns the statistics of the current request, and resets them and its trace.
+pub fn end_request() -> RequestStats {
+    let stats = with_request(|request| {
+        request.trace = None;
+        std::mem::take(&mut request.stats)
+    });
+    stats.unwrap_or_default()
 }
 
 /// Updates the statistics of the current request. Does nothing outside a request.
 pub fn record(update: impl FnOnce(&mut RequestStats)) {
-    let _ = REQUEST.try_with(|request| {
-        let mut stats = request.stats.get();
-        update(&mut stats);
-        request.stats.set(stats);
-    });
+    with_request(|request| update(&mut request.stats));
 }
 
-/// Records the current request's first key, if its context captures keys.
-pub fn record_key(namespace: NamespaceId, key: &[u8]) {
-    let _ = REQUEST.try_with(|request| {
-        if let Some(captured) = &request.key {
-            captured.borrow_mut().get_or_insert_with(|| LoggedKey::new(namespace, key));
+/// Records that the current request accesses `keys` more keys, beginning with `first`.
+pub fn record_access(kind: AccessKind, keys: usize, first: Option<&Key>) {
+    with_request(|request| {
+        request.stats.record_access(kind, keys, first.map_or(0, |key| key.user_key().len()));
+        if let (Some(captured @ None), Some(key)) = (&mut request.key, first) {
+            *captured = Some(LoggedKey::new(key.namespace(), key.user_key()));
         }
     });
 }
 
-/// Returns whether this task is executing a request. If not, callers need not measure timings.
-pub fn is_recording() -> bool {
-    REQUEST.try_with(|_| ()).is_ok()
-}
-
 /// Returns the protocol of the current request.
 pub fn protocol() -> Option<Protocol> {
-    REQUEST.try_with(|request| request.protocol).ok()
+    with_request(|request| request.protocol)
 }
 
 /// Returns the address of the client that sent the current request, if its context has it.
 pub fn client() -> Option<SocketAddr> {
-    REQUEST.try_with(|request| request.client).ok().flatten()
+    with_request(|request| request.client).flatten()
 }
 
 /// Returns the trace of the current request, or `None` if it has none or request tracing is disabled.
 pub fn current_trace() -> Option<Arc<RequestTrace>> {
-    if enabled() { REQUEST.try_with(|request| request.trace.clone()).ok().flatten() } else { None }
+    if enabled() { with_request(|request| request.trace.clone()).flatten() } else { None }
 }
 
 #[cfg(test)]
@@ -206,7 +229,7 @@ mod tests {
             record(|stats| stats.record_access(AccessKind::Write, 1, 9));
             record(|stats| stats.timings.read_index = MS);
             tokio::spawn(async { record(|stats| stats.group = Some(3)) }).await.unwrap();
-            (protocol(), is_recording())
+            (protocol(), protocol().is_some())
         };
         let request = RequestContext::new(Protocol::Resp, None, false);
         let (done, stats, key) = with_context(request, work).await;
@@ -222,15 +245,15 @@ mod tests {
                 timings: times
             }
         );
-        assert_eq!((key, is_recording()), (None, false));
+        assert_eq!((key, protocol()), (None, None));
     }
 
     #[tokio::test]
     async fn first_key_is_captured_only_when_enabled() {
         for (keeps, expected) in [(false, None), (true, Some(LoggedKey::new(1, b"first")))] {
             let work = async {
-                record_key(1, b"first");
-                record_key(2, b"second");
+                record_access(AccessKind::Read, 1, Some(&Key::new(1, b"first").unwrap()));
+                record_access(AccessKind::Read, 1, Some(&Key::new(2, b"second").unwrap()));
             };
             assert_eq!(
                 with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2,

@@ -80,6 +80,11 @@ impl RequestTrace {
         out.into()
     }
 
+    /// Returns the id of the request.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
     /// Returns the span of the request's work on this node.
     pub fn span(&self) -> &Span {
         &self.span

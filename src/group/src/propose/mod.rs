@@ -1,13 +1,11 @@
 //! The proposal batcher: packs queued commands into Raft entries.
 //!
-//! Commands accumulate while an entry is being replicated, and a busy node proposes the entries of all its
-//! groups at once (group commit). The number of entries in flight is limited.
+//! The number of entries in flight is limited, so the batches of all nodes accumulate while those are replicated.
 //!
 //! After [`ProposeError::Unknown`] a proposal may have been appended; after any other error it was not. A
 //! batch is never proposed twice.
 
 mod async_ack;
-pub(crate) mod group_commit;
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -16,7 +14,6 @@ use std::time::Duration;
 
 use async_ack::{AsyncWrites, BacklogTicket};
 use bytes::Bytes;
-use group_commit::GroupCommit;
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
@@ -32,15 +29,12 @@ use quorate_state::command::{
 };
 use quorate_util::clock::wall_ms;
 use raft_store::types::{LeaderId, TypeConfig};
-use smallvec::{SmallVec, smallvec};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
 
 use crate::leadership::{Leadership, NotLeader};
-use crate::limits::{
-    GROUP_COMMIT_BYTES_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
-};
+use crate::limits::{PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
 
 /// The random id of a transaction's latches. It is the same in all groups.
 pub type LatchId = u64;
@@ -76,18 +70,18 @@ pub struct Batch {
     /// Whether this process encoded the commands. Commands from other nodes are validated before they are
     /// proposed.
     encoded_here: bool,
-    /// Whether this is a step of a cross-group transaction. Between nodes, steps share messages only with each other.
+    /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
     pub is_txn_step: bool,
-    /// Whether the step settles an outcome. It is sent alone, because it may unlock a key for which other writes wait.
+    /// Whether the step settles an outcome. It may unlock a key for which other writes wait, so it is not joined with them.
     pub settles_outcome: bool,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
     /// The latches that the sender holds. Such a batch never waits for a key.
     pub latch: Option<LatchId>,
-    /// Whether this contains the writes of several requests. It is refused instead of waiting for a key.
-    pub is_joined: bool,
-    /// The commands whose replies the group stores for their sender, in order.
-    pub proposals: SmallVec<[TaggedProposal; 1]>,
+    /// If the batch joins several requests: where each one after the first begins.
+    pub request_starts: Vec<u32>,
+    /// The tag under which the group stores the replies for their sender.
+    pub tag: Option<ProposalTag>,
 }
 
 impl Batch {
@@ -101,29 +95,32 @@ impl Batch {
         Self { encoded_here: false, ..Self::encoded(commands, count as usize) }
     }
 
-    /// Joins several batches into one, in their order.
-    pub fn joined<'a>(batches: impl Iterator<Item = &'a Self> + Clone) -> Self {
-        let mut all = batches.clone();
-        if let (Some(only), None) = (all.next(), all.next()) {
+    /// Joins the batches of several requests into one, in their order. They have no tags yet.
+    pub fn joined(batches: &[Self]) -> Self {
+        if let [only] = batches {
             return only.clone();
         }
-        let commands: Vec<&[u8]> = batches.clone().map(|batch| &batch.commands[..]).collect();
-        let (mut proposals, mut count) = (SmallVec::new(), 0);
-        for batch in batches.clone() {
-            proposals.extend(batch.proposals.iter().map(|proposal| proposal.after(count as usize)));
+        let mut commands = Vec::with_capacity(batches.iter().map(|batch| batch.commands.len()).sum());
+        let (mut request_starts, mut count) = (Vec::with_capacity(batches.len()), 0);
+        for batch in batches {
+            if count > 0 {
+                request_starts.push(count);
+            }
+            commands.extend_from_slice(&batch.commands);
             count += batch.count;
         }
         Self {
-            commands: Bytes::from(commands.concat()),
-            count,
-            proposals,
-            encoded_here: batches.clone().all(|batch| batch.encoded_here),
-            is_txn_step: batches.clone().any(|batch| batch.is_txn_step),
-            settles_outcome: false,
-            latch: None,
-            is_joined: true,
-            replication: batches.map(|batch| batch.replication).min().unwrap_or_default(),
+            request_starts,
+            is_txn_step: batches.iter().any(|batch| batch.is_txn_step),
+            encoded_here: batches.iter().all(|batch| batch.encoded_here),
+            replication: batches.iter().map(|batch| batch.replication).min().unwrap_or_default(),
+            ..Self::encoded(commands.into(), count as usize)
         }
+    }
+
+    /// Returns whether this contains the writes of several requests. It is then refused instead of waiting for a key.
+    pub fn is_joined(&self) -> bool {
+        !self.request_starts.is_empty()
     }
 
     /// Encodes commands as a batch.
@@ -146,8 +143,8 @@ impl Batch {
             settles_outcome: false,
             replication: ReplicationMode::Sync,
             latch: None,
-            is_joined: false,
-            proposals: SmallVec::new(),
+            request_starts: Vec::new(),
+            tag: None,
         }
     }
 
@@ -161,14 +158,6 @@ impl Batch {
         Self { latch, ..self }
     }
 
-    /// Tags all commands as one proposal, replacing any earlier tag.
-    pub fn with_proposal(self, tag: ProposalTag) -> Self {
-        if self.count == 0 {
-            return self;
-        }
-        Self { proposals: smallvec![TaggedProposal { tag, commands: 0..self.count as usize }], ..self }
-    }
-
     fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
         let before = packer.len();
         if self.encoded_here {
@@ -176,7 +165,10 @@ impl Batch {
         } else {
             packer.push_received(&self.commands, self.count)?;
         }
-        self.proposals.iter().for_each(|proposal| packer.tag(proposal.after(before)));
+        if let Some(tag) = self.tag.clone().filter(|_| self.count > 0) {
+            let request_starts = self.request_starts.clone();
+            packer.tag(TaggedProposal { tag, commands: before..packer.len(), request_starts });
+        }
         Ok(())
     }
 }
@@ -199,7 +191,6 @@ type TimedResult = (ProposeResult, Duration);
 #[derive(Clone)]
 pub(crate) struct Batcher {
     pub(crate) async_writes: Arc<AsyncWrites>,
-    group_commit: Arc<GroupCommit>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -216,7 +207,7 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(crate) fn spawn(leadership: Leadership, group_commit: Arc<GroupCommit>) -> Self {
+    pub(crate) fn spawn(leadership: Leadership) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued {
             commands: AtomicUsize::new(0),
@@ -226,7 +217,6 @@ impl Batcher {
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
         let worker = BatchWorker {
             ready_leader: None,
-            group_commit: group_commit.clone(),
             leadership,
             proposals,
             queued: queued.clone(),
@@ -235,7 +225,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
-        Self { async_writes, group_commit, queue, queued }
+        Self { async_writes, queue, queued }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -258,7 +248,6 @@ impl Batcher {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
-        self.group_commit.arrive();
         let enqueue = |batch, ticket| slot.send(Proposal { batch, since, span, ticket, reply });
         if let Some(replies) = self.async_writes.admit(batch, since, enqueue) {
             return Ok(replies);
@@ -308,7 +297,6 @@ struct BatchWorker {
     proposals: mpsc::Receiver<Proposal>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
-    group_commit: Arc<GroupCommit>,
     #[cfg(feature = "mutants")]
     ahead: crate::mutants::Ahead,
 }
@@ -328,9 +316,6 @@ impl BatchWorker {
     async fn run(mut self) {
         while let Some(first) = self.proposals.recv().await {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
-            if self.queued.bytes.load(Ordering::Relaxed) < GROUP_COMMIT_BYTES_MAX {
-                self.group_commit.next().await;
-            }
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {
@@ -398,11 +383,10 @@ impl BatchWorker {
         let (entry, waiters) = self.pack(first);
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
-        let commit_slot = self.group_commit.join(waiters.len());
         let outcome = self.submit(leader, entry).await;
         task::spawn(async move {
             let outcome = outcome.await;
-            drop((permit, commit_slot));
+            drop(permit);
             send_results(outcome, waiters);
         });
     }

@@ -5,6 +5,7 @@
 //! applied and with its clock. The index is a whole log id, because after a power loss a follower may have applied
 //! another entry at the same index.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt as _;
@@ -13,7 +14,7 @@ use quorate_base::{NodeId, mutant};
 use raft_store::types::{LeaderId, LogId, Vote};
 use serde::{Deserialize, Serialize};
 use tokio::task::coop::unconstrained;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{LeadershipProof, Reads};
 use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_WAIT_MAX};
@@ -57,7 +58,7 @@ impl Reads {
     }
 
     /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in time.
-    pub async fn serve_read_index(&self, request: &ReadIndexRequest) -> Option<ReadIndex> {
+    pub async fn serve_read_index(self: &Arc<Self>, request: &ReadIndexRequest) -> Option<ReadIndex> {
         // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
         if self.status.leader() != Some(self.node) {
             return None;
@@ -66,7 +67,7 @@ impl Reads {
         applied.evictor.record_follower_reads(&request.read_positions, applied.version());
         let within =
             READ_INDEX_WAIT_MAX + QUORUM_ROUND_TRIPS_MAX * self.leadership.transport.longest_round_trip();
-        timeout(within, self.confirm(request.proof)).await.ok()?.ok()?;
+        self.confirm(request.proof, Instant::now() + within).await.ok()?;
         let last = self.leadership.progress.last()?;
         let LeaderId { term, node_id } = last.leader_id;
         Some(ReadIndex { term, node_id, index: last.index, time_ms: self.leadership.now_ms() })
@@ -92,11 +93,13 @@ impl Reads {
         let _ = unconstrained(self.leadership.raft.append_entries(heartbeat)).now_or_never();
     }
 
+    /// Returns whether this replica has applied a read index.
+    pub fn has_applied(&self, read_index: &ReadIndex) -> bool {
+        self.leadership.progress.last() >= Some(read_index.log_id()) || mutant!(FollowerReadBeforeApplied)
+    }
+
     /// Waits briefly until this replica has applied a read index, and returns whether it has.
     pub async fn await_read_index(&self, read_index: &ReadIndex) -> bool {
-        if mutant!(FollowerReadBeforeApplied) {
-            return true;
-        }
         let reached = self.leadership.progress.reached_entry(read_index.log_id());
         let is_applied = timeout(FOLLOWER_APPLY_WAIT_MAX, reached).await.unwrap_or(false);
         if !is_applied {

@@ -1,17 +1,16 @@
 //! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Shared rounds** (Raft dissertation, section 6.4). One quorum round serves every read that was waiting
-//! when it started. A read never joins a round in flight, because a write that precedes the read may be newer
-//! than that round's index. The queue enforces this: a round takes only the reads that are queued when it
-//! starts.
+//! **Rounds** (Raft dissertation, section 6.4). A round proves that a majority had not voted for a later leader at the
+//! time of the read. The leader asks the voters which leader they follow, and each replica reports its state from after
+//! the client's request. All therefore query their Raft core, because openraft's metrics may be stale. Once the entries of
+//! earlier terms are applied, the leader's commit index then covers every write acknowledged before the read.
 //!
-//! **Follower confirmation.** A round proves that a majority had not voted for a later leader at the time of
-//! the read. With three voters, the leader and one follower are a majority. So a request for a read index
-//! includes the term in which its sender follows that leader. This is as good as a heartbeat response,
-//! provided that both replicas report their state from after the client's request. Both therefore query their
-//! Raft core: openraft's metrics may be stale, and either replica may meanwhile have voted for another
-//! leader. Once the entries of earlier terms are applied, the leader's commit index then covers every write
-//! acknowledged before the read.
+//! One round serves every read of a [batch](quorate_common::batching). A read never joins a round in flight, because a
+//! write that precedes the read may be newer than that round's index. It starts another one. openraft's own rounds would
+//! wait for the heartbeats in flight, so they are used only to renew a lease.
+//!
+//! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request for a read
+//! index includes the term in which its sender follows that leader, which saves the round.
 
 pub(crate) mod follower;
 pub(crate) mod replica_query;
@@ -21,25 +20,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{RaftState, ServerState};
+use quorate_base::codec::{Decoder, put_value};
 use quorate_base::{NodeId, mutant, task};
+use quorate_common::batching::{Batches, Execution};
 use quorate_common::trace;
-use quorate_common::trace::{RequestStats, TARGET};
+use quorate_common::trace::TARGET;
+use quorate_net::transport::{Lane, Responder};
 use quorate_util::clock::boot_ms;
 use raft_store::types::{LeaderId, TypeConfig};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use crate::Raft;
 use crate::latch::Latches;
 use crate::leadership::{Leadership, NotLeader, is_majority};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
-use crate::limits::READS_QUEUED_MAX;
+use crate::limits::{QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
 use crate::status::Status;
+use crate::{Raft, wire};
 
 /// The reason why no read index could be obtained. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,8 +53,8 @@ pub enum ReadIndexError {
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
-    /// Too many reads are already waiting for a read index.
-    #[error("too many reads are waiting in the group's read queue; retry later")]
+    /// The read needs a tick, and too many writes are already waiting.
+    #[error("too many requests are waiting in the group's proposal queue; retry later")]
     QueueFull,
 }
 
@@ -59,7 +62,7 @@ pub enum ReadIndexError {
 /// a quorum round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeadershipProof {
-    /// Confirm the leadership with a round of heartbeats to a quorum.
+    /// Confirm the leadership by asking a quorum.
     Quorum,
     /// The leader's lease, while it is certainly valid.
     Lease,
@@ -76,10 +79,9 @@ pub struct Reads {
     batcher: Batcher,
     status: Arc<Status>,
     latches: Arc<Latches>,
-    read_index: ReadRounds,
-    lease: ReadRounds,
-    leader_lease: Arc<LeaderLease>,
-    pub(crate) leader_views: Rounds<Option<LeaderView>>,
+    /// The reads that wait for a round to begin, by whether a lease is sufficient for them.
+    rounds: Batches<bool, ReadIndexResult>,
+    leader_lease: LeaderLease,
     /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
     /// clock. That clock also counts the time for which the machine is suspended. The value is one more
     /// than that time, or 0 before the first round.
@@ -100,12 +102,9 @@ impl Reads {
         leader_lease: LeaderLease,
     ) -> Self {
         let leadership = status.leadership.clone();
-        let leader_lease = Arc::new(leader_lease);
         Self {
             node: status.node,
-            read_index: ReadRounds::of(leadership.clone(), Confirm::ReadIndex),
-            lease: ReadRounds::of(leadership.clone(), Confirm::Lease(leader_lease.clone())),
-            leader_views: leader_views(leadership.raft.clone()),
+            rounds: Batches::default(),
             leadership,
             batcher,
             status,
@@ -118,19 +117,85 @@ impl Reads {
         }
     }
 
-    pub(crate) fn rounds_have_stopped(&self) -> bool {
-        self.read_index.has_stopped() || self.lease.has_stopped()
-    }
-
     pub(crate) fn lookups(&self) -> u64 {
         self.lookups.load(Ordering::Relaxed)
     }
 
-    /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,
-    /// a valid leader lease replaces the quorum round.
+    /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader only. With
+    /// `lease`, a valid leader lease replaces the round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
         self.batcher.async_writes.await_settled().await;
-        if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
+        #[cfg(feature = "mutants")]
+        if let Some(index) =
+            crate::mutants::unconfirmed(&self.leadership.raft, lease.then_some(&self.leader_lease))
+        {
+            return Ok(index);
+        }
+        if lease { self.renew_lease().await } else { self.ask_voters().await }
+    }
+
+    async fn ask_voters(&self) -> ReadIndexResult {
+        let leader = self.established().await?;
+        let own = self.leader_view().await.filter(|own| own.leads && own.leader == leader);
+        let own = own.ok_or(ReadIndexError::NotLeader(None))?;
+        let transport = &self.leadership.transport;
+        let body = wire::body(self.status.id, |out| put_value(out, &self.node));
+        let ask = async |node: NodeId| {
+            let response =
+                transport.call(node, Lane::Control, wire::FOLLOWS, body.clone(), self.leadership.lease());
+            wire::decode(response.await.ok()?, Decoder::value::<Option<Follower>>).ok()?
+        };
+        let others: BTreeSet<NodeId> =
+            own.voters.iter().flatten().copied().filter(|node| *node != self.node).collect();
+        let mut responses: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+        let mut confirmed = BTreeSet::from([self.node]);
+        while !is_majority(&confirmed, &own.voters) {
+            match responses.next().await {
+                Some(Some(follower)) if follower.term == leader.term => drop(confirmed.insert(follower.node)),
+                Some(_) => {}
+                None => return Err(ReadIndexError::NoQuorum(format!("only nodes {confirmed:?} follow it"))),
+            }
+        }
+        Ok(own.committed.unwrap_or(0))
+    }
+
+    /// Tells `leader` whether this replica follows it.
+    pub(crate) fn serve_follows(self: &Arc<Self>, leader: NodeId, responder: Responder) {
+        let reads = self.clone();
+        task::spawn(async move {
+            let follower = reads.follows(leader).await;
+            responder.send(wire::encode(|out| put_value(out, &follower)));
+        });
+    }
+
+    async fn renew_lease(&self) -> ReadIndexResult {
+        let (raft, LeaderLease { lease, demand, suspend_detector }) =
+            (&self.leadership.raft, &self.leader_lease);
+        let since = demand.record_read();
+        // Appends sent before `since` may not have requested a lease.
+        let age = read_age(*lease).min(since.elapsed());
+        let within_lease = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
+        // Suspends and gaps in lease requests are checked after the lease, so that these checks cover
+        // everything that happened before and during the lease check.
+        if let Ok(index) = read_index(raft, within_lease).await
+            && suspend_detector.no_suspend_since()
+            && demand.is_unbroken(since)
+        {
+            return Ok(index);
+        }
+        let began = SuspendDetector::since_now();
+        let index = heartbeat_round(raft, self.leadership.transport.longest_round_trip()).await?;
+        suspend_detector.renew(&began);
+        Ok(index)
+    }
+
+    async fn established(&self) -> Result<LeaderId, ReadIndexError> {
+        let leader = if mutant!(ReadBeforeApplied) {
+            self.leadership.current()
+        } else {
+            self.leadership.established().await
+        };
+        leader.map_err(|NotLeader(hint)| ReadIndexError::NotLeader(hint))
     }
 
     /// Waits until this replica has applied `index`, obtained by a read-index round that started at
@@ -147,7 +212,7 @@ impl Reads {
 
     async fn applied(&self, index: u64) -> Result<(), ReadIndexError> {
         if !mutant!(ReadBeforeApplied) && !self.leadership.progress.reached(index).await {
-            return Err(ReadIndexError::NoQuorum("the group is stopping".into()));
+            return Err(stopping());
         }
         Ok(())
     }
@@ -182,163 +247,114 @@ impl Reads {
     }
 
     /// Waits until this leader's map contains every write acknowledged before the call, and until its clock
-    /// is the group's.
-    pub async fn confirm(&self, proof: LeadershipProof) -> Result<(), ReadIndexError> {
-        let (lease, requested_at) = (proof == LeadershipProof::Lease, Instant::now());
-        if proof != LeadershipProof::Quorum {
-            // A quorum round itself waits for asynchronously acknowledged writes to settle.
-            self.batcher.async_writes.await_settled().await;
+    /// is the group's. Gives up at the deadline, or after [`READ_ATTEMPT_MAX`].
+    pub async fn confirm(
+        self: &Arc<Self>,
+        proof: LeadershipProof,
+        deadline: Instant,
+    ) -> Result<(), ReadIndexError> {
+        let is_lease = proof == LeadershipProof::Lease;
+        if self.is_only_member() || is_lease && self.can_read_by_lease() {
+            return Ok(());
         }
-        let proven = match proof {
-            LeadershipProof::Lease if self.leads_by_lease() => {
-                return self.applied(self.leader_lease.demand.announced_commit()).await;
-            }
-            LeadershipProof::Follower(follower) => self.confirm_with_follower(follower).await,
-            LeadershipProof::Quorum | LeadershipProof::Lease => None,
-        };
-        let index = match proven {
-            Some(index) => {
-                // The follower's message may have been delayed, so it says nothing about this replica's
-                // staleness.
-                self.applied(index).await?;
-                index
-            }
-            None => {
-                let started = boot_ms();
-                let index = self.read_index(lease).await?;
-                self.caught_up(index, started).await?;
-                index
-            }
-        };
-        trace::record(|RequestStats { timings: times, .. }| {
-            times.read_index = times.read_index.max(requested_at.elapsed())
+        if is_lease && self.leads_by_lease() {
+            let announced = self.leader_lease.demand.announced_commit();
+            return Box::pin(self.within(deadline, self.applied(announced))).await;
+        }
+        if let LeadershipProof::Follower(follower) = proof
+            && Box::pin(self.within(deadline, self.confirm_with_follower(follower))).await?
+        {
+            return Ok(());
+        }
+        let requested_at = Instant::now();
+        let ((), round, execution) =
+            self.rounds.join(deadline, |lease| *lease == is_lease, |lease| *lease = is_lease);
+        if let Some(execution) = execution {
+            task::spawn(self.clone().run_round(execution));
+        }
+        let index = round.wait().await.cloned().unwrap_or_else(|| Err(stopping()))?;
+        trace::record(|stats| {
+            stats.timings.read_index = stats.timings.read_index.max(requested_at.elapsed())
         });
-        tracing::debug!(target: TARGET, index, lease, "round");
-        if !mutant!(ReadBeforeApplied) {
-            let established = self.leadership.established().await;
-            established.map_err(|NotLeader(hint)| ReadIndexError::NotLeader(hint))?;
-        }
+        tracing::debug!(target: TARGET, index, lease = is_lease, "round");
         Ok(())
+    }
+
+    /// Returns whether this leader is a quorum alone, and has applied every acknowledged write. The metrics may be
+    /// stale, but a node is promoted only after they have shown it as a learner.
+    fn is_only_member(&self) -> bool {
+        let is_alone = |metrics: &crate::GroupMetrics| {
+            let members = &metrics.membership_config;
+            members.nodes().nth(1).is_none() && *members.log_id() <= metrics.local_committed
+        };
+        self.leadership.with_metrics(is_alone)
+            && self.leadership.current().is_ok_and(|leader| self.leadership.applied.clock.leads(&leader))
+            && self.batcher.async_writes.is_settled()
+    }
+
+    async fn run_round(self: Arc<Self>, mut execution: Execution<bool, ReadIndexResult>) {
+        execution.gather().await;
+        let (is_lease, deadline) = if mutant!(JoinRunningRound) {
+            (execution.inspect(|is_lease| *is_lease), Instant::now() + READ_ATTEMPT_MAX)
+        } else {
+            execution.close()
+        };
+        let round = async {
+            let started_ms = boot_ms();
+            let index = self.read_index(is_lease).await?;
+            self.caught_up(index, started_ms).await?;
+            self.established().await.map(|_| index)
+        };
+        execution.complete(self.within(deadline, round).await);
+    }
+
+    /// Ends an attempt at the deadline or after [`READ_ATTEMPT_MAX`], because the group may have another leader by then.
+    async fn within<T>(
+        &self,
+        deadline: Instant,
+        attempt: impl Future<Output = Result<T, ReadIndexError>>,
+    ) -> Result<T, ReadIndexError> {
+        let round_trips = QUORUM_ROUND_TRIPS_MAX * self.leadership.transport.longest_round_trip();
+        let deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX + round_trips);
+        let result = timeout_at(deadline, attempt).await;
+        result.unwrap_or_else(|_| Err(ReadIndexError::NoQuorum("the read timed out".into())))
     }
 
     /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
     /// does not follow that node.
     pub(crate) async fn follows(&self, leader: NodeId) -> Option<Follower> {
-        let own = self.leader_views.next().await.ok()??;
+        let own = self.leader_view().await?;
         (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
     }
 
-    /// Returns a read index if this replica and `follower` form a majority that confirms this replica's
-    /// leadership.
-    pub(crate) async fn confirm_with_follower(&self, follower: Follower) -> Option<u64> {
+    /// Returns whether this replica and `follower` form a majority that confirms this replica's leadership. If so, waits
+    /// until the commit index is applied.
+    async fn confirm_with_follower(&self, follower: Follower) -> Result<bool, ReadIndexError> {
+        self.batcher.async_writes.await_settled().await;
         let leader = LeaderId { term: follower.term, node_id: self.node };
-        let own = self.leader_views.next().await.ok()??;
+        let Some(own) = self.leader_view().await else { return Ok(false) };
         let leads = own.leads
             && own.leader == leader
             && is_majority(&BTreeSet::from([self.node, follower.node]), &own.voters)
             && self.leadership.applied.clock.leads(&leader);
-        own.committed.filter(|_| leads)
+        let Some(index) = own.committed.filter(|_| leads) else { return Ok(false) };
+        // The follower's message may have been delayed, so it says nothing about this replica's staleness.
+        self.applied(index).await?;
+        self.established().await.map(|_| true)
+    }
+
+    async fn leader_view(&self) -> Option<LeaderView> {
+        self.leadership.raft.with_raft_state(LeaderView::of).await.ok()
     }
 }
 
-/// Whether a read index round may rely on the leader lease.
-#[derive(Debug, Clone)]
-pub(crate) enum Confirm {
-    /// Always run a quorum round.
-    ReadIndex,
-    /// Use the lease while it is certainly valid, and otherwise run a quorum round.
-    Lease(Arc<LeaderLease>),
+fn stopping() -> ReadIndexError {
+    ReadIndexError::NoQuorum("the group is stopping".into())
 }
 
-/// A handle to shared rounds. Each round produces one result for all callers that were waiting when it
-/// started.
-#[derive(Debug, Clone)]
-pub(crate) struct Rounds<T> {
-    queue: mpsc::Sender<oneshot::Sender<T>>,
-}
-
-impl<T: Clone + Send + 'static> Rounds<T> {
-    pub(crate) fn spawn<F: Future<Output = T> + Send + 'static>(
-        run_round: impl Fn() -> F + Send + 'static,
-    ) -> Self {
-        let (queue, waiting) = mpsc::channel(READS_QUEUED_MAX);
-        task::spawn(run(waiting, run_round));
-        Self { queue }
-    }
-
-    pub(crate) fn has_stopped(&self) -> bool {
-        self.queue.is_closed()
-    }
-
-    /// Returns the result of the next round: one that begins after this call.
-    pub(crate) async fn next(&self) -> Result<T, ReadIndexError> {
-        let (reply, outcome) = oneshot::channel();
-        self.queue.try_send(reply).map_err(|_| ReadIndexError::QueueFull)?;
-        outcome.await.map_err(|_| ReadIndexError::NoQuorum("the node is stopping".into()))
-    }
-}
-
-/// A handle to one group's read rounds.
-pub(crate) type ReadRounds = Rounds<ReadIndexResult>;
-
-impl ReadRounds {
-    pub(crate) fn of(leadership: Leadership, confirm: Confirm) -> Self {
-        Self::spawn(move || {
-            let (raft, confirm) = (leadership.raft.clone(), confirm.clone());
-            let round_trip = leadership.transport.longest_round_trip();
-            async move { confirmed(&raft, &confirm, round_trip).await }
-        })
-    }
-
-    /// Returns a log index. Any replica that has applied it has every write acknowledged before this call.
-    pub(crate) async fn read_index(&self) -> ReadIndexResult {
-        self.next().await?
-    }
-}
-
-/// Runs one round after the other, each for all callers that wait when it starts.
-async fn run<T: Clone, F: Future<Output = T>>(
-    mut waiting: mpsc::Receiver<oneshot::Sender<T>>,
-    run_round: impl Fn() -> F,
-) {
-    let mut round = Vec::new();
-    while waiting.recv_many(&mut round, READS_QUEUED_MAX).await > 0 {
-        let outcome = run_round().await;
-        mutant!(JoinRunningRound => while let Ok(late) = waiting.try_recv() { round.push(late) });
-        round.drain(..).for_each(|reply| drop(reply.send(outcome.clone())));
-    }
-}
-
-async fn confirmed(raft: &Raft, confirm: &Confirm, round_trip: Duration) -> ReadIndexResult {
-    #[cfg(feature = "mutants")]
-    if let Some(index) = crate::mutants::unconfirmed(raft, confirm) {
-        return Ok(index);
-    }
-    if let Confirm::Lease(leader_lease) = confirm {
-        let LeaderLease { lease, demand, suspend_detector: awake } = &**leader_lease;
-        let since = demand.record_read();
-        // Appends sent before `since` may not have requested a lease.
-        let age = read_age(*lease).min(since.elapsed());
-        let within_lease = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
-        // Suspends and gaps in lease requests are checked after the lease, so that these checks cover
-        // everything that happened before and during the lease check.
-        if let Ok(index) = read_index(raft, within_lease).await
-            && awake.no_suspend_since()
-            && demand.is_unbroken(since)
-        {
-            return Ok(index);
-        }
-    }
-    let began = SuspendDetector::since_now();
-    let index = quorum_read_index(raft, round_trip).await?;
-    if let Confirm::Lease(leader_lease) = confirm {
-        leader_lease.suspend_detector.renew(&began);
-    }
-    Ok(index)
-}
-
-/// Runs a quorum round. Its heartbeats may have to wait for those in flight, so it takes up to two round trips.
-pub(crate) async fn quorum_read_index(raft: &Raft, round_trip: Duration) -> ReadIndexResult {
+/// Runs a round of heartbeats, which renews a lease. They may have to wait for those in flight, so it takes up to two
+/// round trips.
+pub(crate) async fn heartbeat_round(raft: &Raft, round_trip: Duration) -> ReadIndexResult {
     let timeout = Duration::from_millis(raft.config().election_timeout_max) + 2 * round_trip;
     read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout)).await
 }
@@ -363,23 +379,16 @@ pub struct Follower {
 }
 
 /// A replica's view of its leader and voters, read from its Raft core.
-#[derive(Debug, Clone)]
-pub(crate) struct LeaderView {
+#[derive(Debug)]
+struct LeaderView {
     /// The leader this replica follows, or the candidate it voted for last.
     leader: LeaderId,
     leads: bool,
     /// The voters: one set, or two during joint consensus.
-    voters: Arc<Vec<BTreeSet<NodeId>>>,
+    voters: Vec<BTreeSet<NodeId>>,
     /// The last index known to be committed. Other replicas may have applied as much, and show it in
     /// their reads.
     committed: Option<u64>,
-}
-
-pub(crate) fn leader_views(raft: Raft) -> Rounds<Option<LeaderView>> {
-    Rounds::spawn(move || {
-        let raft = raft.clone();
-        async move { raft.with_raft_state(LeaderView::of).await.ok() }
-    })
 }
 
 impl LeaderView {
@@ -387,96 +396,6 @@ impl LeaderView {
         let voters = state.membership_state.effective().membership().get_joint_config().clone();
         let leads = state.server_state == ServerState::Leader;
         let committed = state.local_committed().map(|id| id.index);
-        Self { leader: state.vote_ref().leader_id, leads, voters: Arc::new(voters), committed }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use futures_util::poll;
-    use parking_lot::Mutex;
-    use tokio::task::yield_now;
-
-    use super::*;
-
-    /// The rounds that have started. The test completes each one manually.
-    type StartedRounds = mpsc::UnboundedReceiver<oneshot::Sender<ReadIndexResult>>;
-
-    fn manual_rounds(queued_max: usize) -> (ReadRounds, StartedRounds) {
-        let (queue, waiting) = mpsc::channel(queued_max);
-        let (begin, started) = mpsc::unbounded_channel();
-        let begin = Arc::new(Mutex::new(begin));
-        let round = move || {
-            let (end, ended) = oneshot::channel();
-            begin.lock().send(end).unwrap();
-            async { ended.await.unwrap() }
-        };
-        tokio::spawn(run(waiting, round));
-        (ReadRounds { queue }, started)
-    }
-
-    async fn next(started: &mut StartedRounds) -> oneshot::Sender<ReadIndexResult> {
-        let next = tokio::time::timeout(Duration::from_secs(8), started.recv()).await;
-        next.expect("no round begins, and reads wait").unwrap()
-    }
-
-    #[tokio::test]
-    async fn read_never_joins_a_round_in_flight() {
-        let (rounds, mut started) = manual_rounds(8);
-        let mut early = Box::pin(rounds.read_index());
-        assert!(poll!(&mut early).is_pending());
-        let first = next(&mut started).await;
-        let mut late = Box::pin(rounds.read_index());
-        assert!(poll!(&mut late).is_pending());
-        first.send(Ok(1)).unwrap();
-        assert_eq!(early.await, Ok(1));
-        assert!(poll!(&mut late).is_pending(), "the first round served a read that arrived after it started");
-        let second = next(&mut started).await;
-        second.send(Ok(2)).unwrap();
-        assert_eq!(late.await, Ok(2));
-    }
-
-    #[tokio::test]
-    async fn one_round_serves_all_waiting_reads() {
-        let (rounds, mut started) = manual_rounds(8);
-        let mut opener = Box::pin(rounds.read_index());
-        assert!(poll!(&mut opener).is_pending());
-        let first = next(&mut started).await;
-        let mut waiting: Vec<_> = (0..5).map(|_| Box::pin(rounds.read_index())).collect();
-        for read in &mut waiting {
-            assert!(poll!(read).is_pending());
-        }
-        first.send(Ok(1)).unwrap();
-        next(&mut started).await.send(Ok(7)).unwrap();
-        assert_eq!(futures_util::future::join_all(waiting).await, vec![Ok(7); 5]);
-        yield_now().await;
-        assert!(started.try_recv().is_err(), "a round started although no read was waiting");
-    }
-
-    #[tokio::test]
-    async fn failed_round_fails_only_its_reads() {
-        let (rounds, mut started) = manual_rounds(8);
-        let mut early = Box::pin(rounds.read_index());
-        assert!(poll!(&mut early).is_pending());
-        let first = next(&mut started).await;
-        let mut late = Box::pin(rounds.read_index());
-        assert!(poll!(&mut late).is_pending());
-        first.send(Err(ReadIndexError::NotLeader(Some(2)))).unwrap();
-        assert_eq!(early.await, Err(ReadIndexError::NotLeader(Some(2))));
-        next(&mut started).await.send(Ok(3)).unwrap();
-        assert_eq!(late.await, Ok(3));
-    }
-
-    #[tokio::test]
-    async fn full_queue_rejects_reads() {
-        let (rounds, mut started) = manual_rounds(1);
-        let mut in_flight = Box::pin(rounds.read_index());
-        assert!(poll!(&mut in_flight).is_pending());
-        let _first = next(&mut started).await;
-        let mut waits = Box::pin(rounds.read_index());
-        assert!(poll!(&mut waits).is_pending());
-        assert_eq!(rounds.read_index().await, Err(ReadIndexError::QueueFull));
+        Self { leader: state.vote_ref().leader_id, leads, voters, committed }
     }
 }

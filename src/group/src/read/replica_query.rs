@@ -4,15 +4,14 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::{HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
-use quorate_state::map::{
-    FoundInPlace, KeyPage, KeyRef, Lookup, Position, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,
-};
+use quorate_state::map::{KeyPage, Lookup, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart};
+use tokio::time::Instant;
 
 use super::{LeadershipProof, ReadIndexError, Reads};
 use crate::eviction::ReadRecorder;
@@ -101,14 +100,26 @@ impl Reads {
     /// alive. The clock is read only once, since among thousands of keys there may always be one that has
     /// just expired.
     pub async fn read(
-        &self,
+        self: &Arc<Self>,
         query: &GroupQuery<impl Borrow<Key>>,
         proof: LeadershipProof,
+        deadline: Instant,
     ) -> Result<QueryResult, ReadIndexError> {
-        self.confirm(proof).await?;
+        self.confirm(proof, deadline).await?;
         // All reads that share a read index round resume here at the same time.
         wait_for_evictions().await;
         let now_ms = self.leadership.now_ms();
+        if let ReadAttempt::Ready(result) = self.try_read(query, now_ms) {
+            return Ok(result);
+        }
+        Box::pin(self.within(deadline, self.read_when_ready(query, now_ms))).await
+    }
+
+    async fn read_when_ready(
+        &self,
+        query: &GroupQuery<impl Borrow<Key>>,
+        now_ms: u64,
+    ) -> Result<QueryResult, ReadIndexError> {
         let mut ticket = None;
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
@@ -171,21 +182,24 @@ impl Reads {
         {
             return None;
         }
-        self.record_reads(map, query, &result.output);
         Some(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
     }
 
     /// Executes a query against this replica's map, which may be stale.
     pub fn read_stale(&self, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
-        let map = self.leadership.map.read();
-        let result = self.execute_query(&map, query);
-        self.record_reads(&map, query, &result.output);
-        result
+        self.execute_query(&self.leadership.map.read(), query)
     }
 
     fn execute_query(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
+        let lookups = match query {
+            GroupQuery::Keys(keys) => keys.len(),
+            // Change feed queries are not counted as load: the node itself issues them continuously.
+            GroupQuery::Changes(_) => 0,
+            _ => 1,
+        };
+        self.lookups.fetch_add(lookups as u64, Ordering::Relaxed);
         let output = match query {
-            GroupQuery::Keys(keys) => Some(QueryOutput::Keys(look_up(map, keys))),
+            GroupQuery::Keys(keys) => Some(QueryOutput::Keys(self.look_up(map, keys))),
             GroupQuery::Page(walk) => map.view().scan(walk).map(QueryOutput::Page),
             GroupQuery::Count(slots) => map.view().count(slots).map(QueryOutput::Count),
             GroupQuery::Compare(keys) => {
@@ -206,37 +220,28 @@ impl Reads {
         }
     }
 
-    /// Records the read in the load statistics, the key statistics and, for eviction, the access frequencies.
-    fn record_reads(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, output: &QueryOutput) {
-        self.count_lookups(match query {
-            GroupQuery::Keys(keys) => keys.len(),
-            // Change feed queries are not counted as load: the node itself issues them continuously.
-            GroupQuery::Changes(_) => 0,
-            _ => 1,
-        });
-        let (GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (query, output) else { return };
+    /// Reads keys, and records the hits in the key statistics and, for eviction, in the access frequencies.
+    fn look_up(&self, map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> {
         let reads = self.read_recorder();
         let stats = &self.leadership.applied.key_stats;
         let now_s = stats.now_s();
-        for ((key, part), _) in keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_))) {
-            let key: &Key = key.borrow();
-            let position = Position::of(key);
-            reads.record(key.namespace(), position, map.version());
+        let found = map.get_many(keys, READ_RESPONSE_BYTES_MAX, |index, position| {
+            let (key, part) = &keys[index];
+            reads.record(key.borrow().namespace(), position, map.version());
             // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
-            if *part != ValuePart::Metadata {
+            if !matches!(part, ValuePart::Metadata) {
                 stats.record_read(position, now_s);
             }
-        }
+        });
+        #[cfg(feature = "mutants")]
+        let found = found.into_iter().map(crate::mutants::by_own_clock).collect();
+        found
     }
 
     fn read_recorder(&self) -> ReadRecorder {
         let evictor = &self.leadership.applied.evictor;
         let reads = evictor.reads();
         if reads.is_enabled() && !self.leadership.leads() { evictor.follower_reads() } else { reads }
-    }
-
-    fn count_lookups(&self, count: usize) {
-        self.lookups.fetch_add(count as u64, Ordering::Relaxed);
     }
 
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
@@ -252,43 +257,12 @@ impl Reads {
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
     /// call.
     pub fn can_read_by_lease(&self) -> bool {
-        self.batcher.async_writes.is_settled()
-            && self.leads_by_lease()
+        self.leads_by_lease()
             && self.leadership.progress.index() >= Some(self.leader_lease.demand.announced_commit())
     }
 
     pub(crate) fn leads_by_lease(&self) -> bool {
-        self.leader_lease.is_valid(&self.leadership)
-    }
-
-    /// Calls `visit` with the value of each key, in the order of the keys and without copying the values.
-    /// Stops when `visit` returns `false`, or at a key for which [`Self::read`] is needed. Only for reads
-    /// that began before the leadership was confirmed or the read index was requested. `now_ms` is the leader's
-    /// time after that.
-    pub fn read_in_place<'k>(
-        &self,
-        keys: impl IntoIterator<Item = KeyRef<'k>>,
-        now_ms: u64,
-        mut visit: impl FnMut(Option<&[u8]>) -> bool,
-    ) {
-        let map = self.leadership.map.read();
-        let (reads, mut count) = (self.read_recorder(), 0);
-        let stats = &self.leadership.applied.key_stats;
-        let now_s = stats.now_s();
-        let keys = keys.into_iter().inspect(|_| count += 1);
-        map.view().read_in_place(keys, |position, found| match found {
-            // The key's deadline has passed, but only a tick can expire it.
-            FoundInPlace::Hit(found) if found.due_since(now_ms).is_some() => false,
-            FoundInPlace::Hit(found) if found.uncompressed_len() > HEAVY_STRING_BYTES as u64 => false,
-            FoundInPlace::Hit(found) => {
-                reads.record(found.namespace(), position, map.version());
-                stats.record_read(position, now_s);
-                found.uncompressed().is_ok_and(|value| visit(Some(&value)))
-            }
-            FoundInPlace::Miss => visit(None),
-            FoundInPlace::Locked | FoundInPlace::NotOwner => false,
-        });
-        self.count_lookups(count);
+        self.batcher.async_writes.is_settled() && self.leader_lease.is_valid(&self.leadership)
     }
 }
 
@@ -318,25 +292,4 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
         // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick applies it.
         GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
-}
-
-fn look_up(map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> {
-    let (mut bytes, mut work_bytes, mut found) = (0, 0, Vec::with_capacity(keys.len()));
-    for (key, part) in keys {
-        if work_bytes > READ_WORK_BYTES_MAX {
-            break;
-        }
-        work_bytes += map.read_work_bytes(key.borrow(), part);
-        let one = map.get_or_defer(key.borrow(), part);
-        #[cfg(feature = "mutants")]
-        let one = crate::mutants::by_own_clock(one);
-        if let Lookup::Hit(entry) = &one {
-            bytes += entry.unshared_bytes();
-        }
-        if bytes > READ_RESPONSE_BYTES_MAX && !found.is_empty() {
-            break;
-        }
-        found.push(one);
-    }
-    found
 }

@@ -31,7 +31,8 @@ async fn failover_does_not_wait_for_an_unrequested_lease() {
     rig.leader_of(&others).await;
     assert!(cut.elapsed() < rig.lease() / 2, "it took {:?}", cut.elapsed());
     rig.write(&others, set("key", "new")).await;
-    let by_lease = tokio::time::timeout(WHILE, rig.at(old).reads().read(&one_key("key"), proof(true))).await;
+    let by_lease =
+        tokio::time::timeout(WHILE, rig.at(old).reads().read(&one_key("key"), proof(true), later())).await;
     assert!(!matches!(by_lease, Ok(Ok(_))), "a deposed leader served a read: {by_lease:?}");
 }
 

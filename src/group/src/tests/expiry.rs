@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::limits::EXPIRED_REMOVED_PER_ENTRY;
 use quorate_state::command::Condition;
 use quorate_state::command::{Expiry, Replies, Reply};
-use quorate_state::map::{KeyRef, Lookup};
+use quorate_state::map::Lookup;
 use tokio::time::Instant;
 
 use super::harness::*;
@@ -115,17 +115,11 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     rig.converged(&VOTERS).await;
     rig.isolate(behind);
     let replica = rig.at(behind);
-    let seen = || {
-        let (key, mut shown) = (key("key"), Vec::new());
-        replica.reads().read_in_place([KeyRef::from(&key)], replica.now_ms(), |value| {
-            shown.push(value.is_some());
-            true
-        });
-        shown
-    };
-    assert_eq!(seen(), [true], "the test ran too slowly to be conclusive");
+    let seen =
+        || replica.reads().read_as_follower(&one_key("key"), replica.now_ms()).map(|found| value(&found));
+    assert!(matches!(seen(), Some(Some(_))), "the test ran too slowly to be conclusive");
     past(&replica, deadline).await;
-    assert!(seen().is_empty(), "only a tick can expire the key");
+    assert_eq!(seen(), None, "only a tick can expire the key");
     pass(GRAIN).await;
     let (lookups, time_ms) = (replica.reads().read_stale(&one_key("key")), replica.map().read().time_ms());
     assert_eq!(lookups.time_ms, time_ms);

@@ -299,7 +299,6 @@ impl Replica {
             raft,
             snapshot_throttle: throttle,
             appends,
-            group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
             changes: Arc::default(),

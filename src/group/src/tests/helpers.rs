@@ -42,8 +42,13 @@ pub(super) async fn propose(group: &Group, command: Command) -> Result<Replies, 
 }
 
 /// Reads one key at a replica.
+/// Returns a deadline that no test reaches.
+pub(super) fn later() -> tokio::time::Instant {
+    tokio::time::Instant::now() + LONG
+}
+
 pub(super) async fn read(group: &Group, name: &str, lease: bool) -> Result<QueryResult, ReadIndexError> {
-    soon(group.reads().read(&one_key(name), proof(lease))).await
+    soon(group.reads().read(&one_key(name), proof(lease), later())).await
 }
 
 /// By lease, or by a quorum.

@@ -97,7 +97,7 @@ async fn partitioned_leader_serves_lease_reads_for_four_fifths_of_the_lease() {
     // An acknowledgement from the instant of the first lease request counts only if no time has passed, so
     // wait first. Then get a fresh acknowledgement just before the partition.
     pass(rig.lease() / 10).await;
-    soon(group.reads().read_index(false)).await.unwrap();
+    soon(crate::read::heartbeat_round(&group.leadership.raft, Duration::ZERO)).await.unwrap();
     rig.isolate(leader);
     let cut = Instant::now();
     let mut served = 0;

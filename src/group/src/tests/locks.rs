@@ -51,7 +51,7 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
     let query = GroupQuery::Keys(["slow", "first", "second"].map(|name| (key(name), ValuePart::Full)).into());
     let mut reading = pin!(async {
         loop {
-            if let Ok(result) = leader.reads().read(&query, LeadershipProof::Quorum).await {
+            if let Ok(result) = leader.reads().read(&query, LeadershipProof::Quorum, later()).await {
                 return result;
             }
             pass(POLL).await;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_base::NodeId;
 use quorate_util::clock::boot_ms;
 use tokio::time::Instant;
@@ -64,8 +65,12 @@ async fn read_for(
     node: NodeId,
     term: u64,
 ) -> Result<QueryResult, ReadIndexError> {
-    soon(rig.at(leader).reads().read(&one_key("key"), LeadershipProof::Follower(Follower { node, term })))
-        .await
+    soon(rig.at(leader).reads().read(
+        &one_key("key"),
+        LeadershipProof::Follower(Follower { node, term }),
+        later(),
+    ))
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -77,7 +82,8 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
     let follower = rig.others(&[leader, 4])[0];
     let term = rig.at(follower).reads().follows(leader).await.expect("it follows").term;
     for node in VOTERS {
-        rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::VOTE | wire::POLL));
+        rig.filter(node)
+            .drop_if(|seen| matches!(seen.service, wire::APPEND | wire::FOLLOWS | wire::VOTE | wire::POLL));
     }
     let fresh_at = rig.at(leader).reads.fresh_at.load(Ordering::Acquire);
     assert_eq!(value(&read_for(&rig, leader, follower, term).await.unwrap()).as_deref(), Some("there"));
@@ -132,8 +138,9 @@ async fn a_read_waits_until_its_index_is_applied() {
             ),
         };
         let reader = leader.clone();
-        let mut reading =
-            tokio::spawn(async move { soon(reader.reads().read(&one_key("key"), leadership_proof)).await });
+        let mut reading = tokio::spawn(async move {
+            soon(reader.reads().read(&one_key("key"), leadership_proof, later())).await
+        });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         assert!(early.is_err(), "served before its index was applied: {early:?}");
         drop(paused);
@@ -197,4 +204,40 @@ async fn a_replica_is_caught_up_only_once_it_has_applied_the_index() {
         staleness_ms <= boot_ms() - started_ms + 1,
         "{staleness_ms} ms is more than has passed since the round began"
     );
+}
+
+/// Heartbeats get no response here, so a read that waited for one in flight would never be served.
+#[tokio::test]
+async fn concurrent_reads_share_one_round_trip_to_each_voter() {
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
+    let leader = rig.leader().await;
+    rig.write(&VOTERS, set("key", "there")).await;
+    rig.converged(&VOTERS).await;
+    let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
+    rig.filter(one).drop_if(|seen| seen.service == wire::APPEND);
+    rig.filter(other).drop_if(|_| true);
+    let (group, query, deadline) = (rig.at(leader), one_key("key"), later());
+    let reads = (0..20).map(|_| group.reads().read(&query, LeadershipProof::Quorum, deadline));
+    for found in soon(join_all(reads)).await {
+        assert_eq!(value(&found.unwrap()).as_deref(), Some("there"));
+    }
+    assert_eq!(rig.filter(one).seen(wire::FOLLOWS).len(), 1);
+}
+
+#[tokio::test]
+async fn round_fails_if_the_voters_follow_another_leader() {
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
+    let leader = rig.leader().await;
+    rig.write(&VOTERS, set("key", "old")).await;
+    rig.converged(&VOTERS).await;
+    let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
+    let term = rig.at(one).reads().follows(leader).await.expect("it follows").term;
+    for node in VOTERS {
+        rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::POLL));
+    }
+    rig.grant(one, other, term + 1).await;
+    assert!(read(&rig.at(leader), "key", false).await.is_ok(), "one follower makes a majority");
+    rig.grant(other, one, term + 2).await;
+    let result = read(&rig.at(leader), "key", false).await;
+    assert!(matches!(result, Err(ReadIndexError::NoQuorum(_))), "{result:?}");
 }

@@ -27,7 +27,7 @@ fn page() -> GroupQuery {
 }
 
 async fn seek(group: &Group, query: &GroupQuery, lease: bool) -> Result<QueryResult, ReadIndexError> {
-    soon(group.reads().read(query, proof(lease))).await
+    soon(group.reads().read(query, proof(lease), later())).await
 }
 
 /// The values of a page.

@@ -246,6 +246,11 @@ impl ClusterMetadata {
         self.settings.get(&namespace).and_then(|settings| settings.replication_mode).unwrap_or_default()
     }
 
+    /// Returns a namespace's compression threshold in bytes.
+    pub(crate) fn compress_min_bytes(&self, namespace: NamespaceId) -> Option<u64> {
+        self.settings.get(&namespace)?.compress_min_bytes
+    }
+
     /// Returns whether any namespace acknowledges writes before they are synced to disk.
     pub fn defers_syncs(&self) -> bool {
         self.settings.keys().any(|namespace| self.replication_of(*namespace) != ReplicationMode::Sync)

@@ -12,10 +12,10 @@ use quorate_common::api_types::PeriodView;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_common::metrics::{Family, REQUEST_BUCKETS_US, RequestHistogram, Scrape};
-use quorate_common::per_thread::{PerThread, ShardedCounter};
+use quorate_common::per_thread::PerThread;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol};
-use quorate_state::command::{Command, Encode, Reply};
+use quorate_state::command::{Command, Reply};
 use quorate_util::outcome::Outcome;
 
 use crate::{Read, ReadOk, WriteOk};
@@ -76,33 +76,22 @@ impl OperationMetrics {
     }
 
     pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
-        let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
+        let table = self.table();
         for (read, found) in reads.iter().zip(found) {
             let index = match found {
                 Ok(ReadOk { entry: Some(_), .. }) => 0,
                 Ok(_) => 1,
                 Err(_) => 2,
             };
-            counts[read.consistency as usize][index] += 1;
+            table.reads[read.consistency as usize][index].fetch_add(1, Relaxed);
         }
-        let all = self.table().reads.iter().flatten();
-        all.zip(counts.as_flattened()).filter(|(_, count)| **count > 0).for_each(|(all, count)| {
-            all.fetch_add(*count, Relaxed);
-        });
-    }
-
-    pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
-        let counts = &self.tables.local()[protocol as usize].reads[consistency as usize];
-        counts.iter().zip([hits, misses]).for_each(|(all, count)| {
-            all.fetch_add(count, Relaxed);
-        });
     }
 
     pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
         self.table().scans[consistency as usize][usize::from(failed)].fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn written(&self, writes: &[impl Encode], result: &[Result<WriteOk>]) {
+    pub(crate) fn written(&self, writes: &[Command], result: &[Result<WriteOk>]) {
         let table = self.table();
         for (write, result) in writes.iter().zip(result) {
             let index = match result {
@@ -191,10 +180,7 @@ impl ProtocolTable {
 
 /// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
 #[derive(Debug, Default)]
-pub struct Lookups {
-    hits: ShardedCounter,
-    misses: ShardedCounter,
-}
+pub struct Lookups(PerThread<Counts<2>>);
 
 impl Lookups {
     pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
@@ -205,13 +191,14 @@ impl Lookups {
     }
 
     pub(crate) fn add(&self, hits: u64, misses: u64) {
-        self.hits.add(hits);
-        self.misses.add(misses);
+        let counts = self.0.local();
+        counts[0].fetch_add(hits, Relaxed);
+        counts[1].fetch_add(misses, Relaxed);
     }
 
     /// Returns how many look-ups found a key, and how many did not.
     pub fn counts(&self) -> [u64; 2] {
-        [self.hits.total(), self.misses.total()]
+        [0, 1].map(|index| self.0.sum(|counts| &counts[index]))
     }
 
     pub(super) fn metrics(&self, scrape: &mut Scrape) {

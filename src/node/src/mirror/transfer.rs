@@ -135,7 +135,7 @@ impl Requests {
     pub(crate) async fn start_transfer(&self, view_id: u64, start: TransferStart) -> Forwarded<Bytes> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let query = GroupQuery::Keys(vec![(start.key.clone(), ValuePart::Metadata)]);
-        let read = GroupRead::new(start.group, Consistency::Linearizable, query, deadline);
+        let read = GroupRead::new(start.group, Consistency::Linearizable, query);
         let time_ms = self.read_from_replica(&read, deadline).await?.reading.time_ms;
         let key = Bytes::copy_from_slice(start.key.user_key());
         let (rank, entry, time_ms) = match self.applied_state(&start, time_ms).map_err(Declined::Error)? {

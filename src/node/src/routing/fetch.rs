@@ -15,7 +15,7 @@ use quorate_state::command::Content;
 use quorate_state::map;
 use quorate_state::map::{Entry, Lookup, ValuePart};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Requests;
 use super::router::{Attempt, should_reroute};
@@ -165,12 +165,8 @@ impl Requests {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_leading(&replica)?;
         let query = GroupQuery::Keys(vec![(key.clone(), ValuePart::Full)]);
-        let Ok(Ok(found)) = timeout(
-            self.with_round_trips(READ_ATTEMPT_MAX),
-            replica.reads().read(&query, LeadershipProof::Quorum),
-        )
-        .await
-        else {
+        let deadline = Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX);
+        let Ok(found) = replica.reads().read(&query, LeadershipProof::Quorum, deadline).await else {
             return Err(Declined::NotLeader(None));
         };
         let entry = match found.into_lookups().next() {

@@ -228,7 +228,7 @@ impl Requests {
         loop {
             let plan = self.plan_query(range)?;
             let reads = plan.groups.iter().map(|(&group, slots)| {
-                let read = GroupRead::new(group, consistency, query(slots, plan.groups.len()), deadline);
+                let read = GroupRead::new(group, consistency, query(slots, plan.groups.len()));
                 async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
             });
             let seen = try_join_all(reads).await?;

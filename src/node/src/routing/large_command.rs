@@ -35,18 +35,18 @@ pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
     Some(staged)
 }
 
-impl Requests {
-    /// Like `write_entry`, but stages a large command first. Its progress extends the deadline.
-    pub async fn write_group(&self, group: GroupId, batch: Batch, deadline: Instant) -> Result<Replies> {
-        // Senders put a large command into a batch of its own.
-        if batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP {
-            // Boxing keeps the state of a transfer out of the future of every write.
-            return Box::pin(self.write_large(group, batch, deadline)).await;
-        }
-        self.write_entry(group, batch, deadline).await
-    }
+/// Returns whether a batch must be staged. Senders put a large command into a batch of its own.
+pub(super) fn is_large_command(group: GroupId, batch: &Batch) -> bool {
+    batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP
+}
 
-    async fn write_large(&self, group: GroupId, batch: Batch, deadline: Instant) -> Result<Replies> {
+impl Requests {
+    pub(super) async fn write_large(
+        &self,
+        group: GroupId,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<Replies> {
         let bytes = batch.commands.len();
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(too_large(group, bytes));

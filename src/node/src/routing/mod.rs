@@ -5,7 +5,7 @@ mod admission;
 pub(crate) mod fetch;
 mod flush;
 mod follower_read;
-mod forward;
+mod group_commit;
 pub(crate) mod heavy_read;
 mod keyspace;
 pub(crate) mod large_command;
@@ -14,20 +14,20 @@ mod leader_cache;
 mod pipeline;
 pub(crate) mod proposal;
 mod read;
-mod read_fast_path;
 mod read_pipeline;
 pub(crate) mod router;
 pub(crate) mod staging;
 mod stale_read;
 pub mod view_reader;
 mod write;
+mod write_batch;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use admission::FullPeers;
 use follower_read::ReadIndexClient;
-use forward::Forwarder;
+use group_commit::GroupCommit;
 use leader_cache::LeaderCache;
 use parking_lot::Mutex;
 use proposal::Proposals;
@@ -41,6 +41,7 @@ use quorate_net::transport::Transport;
 use quorate_util::clock;
 use stale_read::MonotonicReads;
 use tokio::time::{Instant, timeout};
+use write_batch::WriteBatches;
 
 use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
@@ -53,18 +54,20 @@ use crate::txn::pipeline::SegmentQueues;
 use crate::txn::resolver::ResolverQueue;
 
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
-pub use read_fast_path::ConfirmedReads;
 
 /// The state that is needed to route requests.
 pub struct Requests {
     id: NodeId,
+    /// For the tasks that execute batches.
+    this: Weak<Self>,
     /// The configuration of this node.
     pub config: Arc<Config>,
     transport: Transport,
     /// The replicas of this node.
     pub storage: Arc<Storage>,
     pub(crate) metadata: LocalMetadata,
-    forwarder: Forwarder,
+    write_batches: WriteBatches,
+    group_commit: Arc<GroupCommit>,
     read_indexes: Arc<ReadIndexClient>,
     pub(crate) proposals: Proposals,
     leaders: LeaderCache,
@@ -89,13 +92,15 @@ pub struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>) -> Self {
+    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>) -> Arc<Self> {
         let transport = storage.replicas.deps().transport.clone();
-        Self {
+        Arc::new_cyclic(|this| Self {
             id: config.id,
+            this: this.clone(),
             proposals: Proposals::new(config.id),
             config,
-            forwarder: Forwarder::new(transport.clone()),
+            write_batches: WriteBatches::default(),
+            group_commit: Arc::default(),
             read_indexes: Arc::new(ReadIndexClient::new(transport.clone())),
             transport,
             storage,
@@ -112,7 +117,7 @@ impl Requests {
             rates: RateLimiter::default(),
             lookups: Lookups::default(),
             operations: OperationMetrics::default(),
-        }
+        })
     }
 
     /// Charges operations to the rate limits of their namespaces.
@@ -149,11 +154,6 @@ impl Requests {
         let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
     }
 
-    /// Returns a namespace's compression threshold in bytes.
-    pub(crate) fn compress_min_bytes(&self, namespace: NamespaceId) -> Option<u64> {
-        self.metadata.with(|metadata| metadata.settings.get(&namespace)?.compress_min_bytes).flatten()
-    }
-
     /// Like [`Self::metadata`], but fails with `not-ready` if there is none.
     pub fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.metadata().ok_or_else(|| self.no_metadata())
@@ -165,7 +165,11 @@ impl Requests {
 
     /// Returns the group that owns a slot according to the local slot table, or fails with `not-ready`.
     pub fn group_of(&self, slot: Slot) -> Result<GroupId> {
-        self.metadata.with(|metadata| owner_of(metadata, slot)).ok_or_else(|| self.no_metadata())?
+        self.with_metadata(|metadata| owner_of(metadata, slot))
+    }
+
+    fn with_metadata<T>(&self, look_up: impl FnOnce(&ClusterMetadata) -> Result<T>) -> Result<T> {
+        self.metadata.with(look_up).unwrap_or_else(|| Err(self.no_metadata()))
     }
 }
 

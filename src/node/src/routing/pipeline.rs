@@ -3,6 +3,7 @@
 //! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment is one
 //! proposal if its keys are in one group, and otherwise one cross-group transaction.
 
+use std::convert::identity;
 use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
@@ -12,16 +13,16 @@ use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_state::command::{Command, Encode, Growth, Reply};
+use quorate_state::command::{Access, Command, Growth, Reply};
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::Requests;
 use super::router::should_reroute;
-use super::write::{WriteResults, after_unknown_outcome, common_group};
+use super::write::{WriteResults, after_unknown_outcome, group_of_command};
 use crate::limits::{PIPELINE_TIME_SLICE, PIPELINE_UNORDERED_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::{Few, WriteOk};
+use crate::{Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
 #[derive(Debug, Default)]
@@ -35,19 +36,36 @@ struct Segment {
 
 impl Requests {
     /// See [`crate::Node::write_pipeline`].
-    pub(crate) async fn write_pipeline<W: Encode + Sync>(
+    pub(crate) async fn write_pipeline(
         self: &Arc<Self>,
-        writes: &[W],
+        writes: &[Command],
+        (order, weakest): (Order, ReplicationMode),
+        deadline: Instant,
+    ) -> Completed<WriteOk> {
+        // A single command has no order to relax, and may still share a transaction with other clients.
+        let is_single = writes.len() == 1;
+        let is_unordered = order == Order::PerGroup || !is_single && self.may_reorder(writes);
+        let mut results = if is_unordered || mutant!(ReorderPipeline) {
+            self.write_many(writes, weakest, deadline).await
+        } else {
+            // A group holds back the commands after a retried one only within a proposal, which `async` writes lack.
+            let weakest = if is_single { weakest } else { weakest.min(ReplicationMode::SemiSync) };
+            self.write_segments(writes, weakest, deadline).await
+        };
+        if !is_single && let Some(refused) = first_refused_for_others(writes, &results) {
+            results.truncate(refused);
+            return Completed { results, stop: Some(Stop::OutOfSpace) };
+        }
+        Completed::prefix(results, writes.len())
+    }
+
+    /// Executes one segment after the other, until the replies or the time reach their limit.
+    async fn write_segments(
+        self: &Arc<Self>,
+        writes: &[Command],
         weakest: ReplicationMode,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
-        // A single command has no order to relax, and may still share a transaction with other clients.
-        let is_single = writes.len() == 1;
-        if (!is_single && self.may_reorder(writes)) || mutant!(ReorderPipeline) {
-            return self.write_many(writes, weakest, deadline).await;
-        }
-        // A group holds back the commands after a retried one only within a proposal, which `async` writes do not have.
-        let weakest = if is_single { weakest } else { weakest.min(ReplicationMode::SemiSync) };
         let started_at = Instant::now();
         let mut results: WriteResults = writes.iter().map(|_| None).collect();
         let mut first = 0;
@@ -55,9 +73,8 @@ impl Requests {
         let mut commands_max = BATCH_COMMANDS_MAX;
         while first < writes.len() {
             let pending = (first..writes.len()).filter(|&index| results[index].is_none());
-            let segment = self
-                .require_metadata()
-                .and_then(|metadata| next_segment(&metadata, writes, pending.take(commands_max)));
+            let segment =
+                self.with_metadata(|metadata| next_segment(metadata, writes, pending.take(commands_max)));
             let end = segment.as_ref().ok().and_then(|segment| segment.indexes.last()).unwrap_or(&first) + 1;
             commands_max = BATCH_COMMANDS_MAX.min(2 * commands_max);
             match segment {
@@ -78,64 +95,54 @@ impl Requests {
                 self.limit_failure(error, writes, first..end, &mut results);
             }
             while let Some(Some(result)) = results.get(first) {
-                match result {
-                    Ok(done) => reply_bytes += done.reply.data_bytes(),
-                    // The caller resubmits this command, so no later one may take effect.
-                    Err(error) if error.kind == ErrorKind::TooLarge && first > 0 => {
-                        return cut(results, first);
-                    }
-                    Err(_) => {}
-                }
+                reply_bytes += result.as_ref().map_or(0, |done| done.reply.data_bytes());
                 first += 1;
             }
             let is_slow = first > 0 && first < writes.len() && started_at.elapsed() >= PIPELINE_TIME_SLICE;
             if reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX || is_slow {
-                return cut(results, first);
+                break;
             }
         }
-        results.into_iter().flatten().collect()
+        results.into_iter().map_while(identity).collect()
     }
 
     /// Returns whether the writes may go to their groups concurrently. Commands that return stored data always keep
     /// their position. Otherwise two clients that each write one key and then read the other's could both miss, and
     /// large replies could interrupt the pipeline at a different command in each group.
-    fn may_reorder<W: Encode>(&self, writes: &[W]) -> bool {
-        let is_exempt = |metadata: Arc<ClusterMetadata>| {
-            let mut keys = writes.iter().flat_map(|write| write.keys());
+    fn may_reorder(&self, writes: &[Command]) -> bool {
+        let is_exempt = |metadata: &ClusterMetadata| {
+            let mut keys = writes.iter().flat_map(Command::keys);
             keys.all(|key| metadata.replication_of(key.namespace()) != ReplicationMode::Sync)
         };
-        let spans_groups = |command: &&Command| {
-            command.keys().nth(1).is_some()
-                && matches!(self.group_of_keys(command.keys().map(Key::slot)), Ok(None))
-        };
-        let commands = || writes.iter().filter_map(|write| write.command());
-        (!self.config.ordered_pipelines || self.metadata().is_some_and(is_exempt))
-            && !commands().any(Command::may_return_data)
-            && commands().filter(spans_groups).count() <= PIPELINE_UNORDERED_TXNS_MAX
+        let spans_groups =
+            |command: &&Command| matches!(self.group_of_keys(command.keys().map(Key::slot)), Ok(None));
+        (!self.config.ordered_pipelines || self.metadata.with(is_exempt) == Some(true))
+            && !writes.iter().any(Command::may_return_data)
+            && writes.iter().filter(spans_groups).count() <= PIPELINE_UNORDERED_TXNS_MAX
     }
 
     /// Executes a segment that spans groups, and records the results that are final. Returns `false` if it must be split.
-    async fn write_to_groups<W: Encode + Sync>(
+    async fn write_to_groups(
         self: &Arc<Self>,
         Segment { indexes, groups, bytes }: Segment,
-        writes: &[W],
+        writes: &[Command],
         results: &mut WriteResults,
         deadline: Instant,
     ) -> bool {
         if !groups.is_empty() {
             let mut commands = Vec::with_capacity(indexes.len());
             for &index in &indexes {
-                match writes[index].command() {
-                    Some(Command::Txn(txn)) => commands.extend_from_slice(&txn.commands),
-                    _ => commands.push(writes[index].to_command()),
+                match &writes[index] {
+                    Command::Txn(txn) => commands.extend_from_slice(&txn.commands),
+                    other => commands.push(other.clone()),
                 }
             }
             match self.commit_segment(groups.into_vec(), commands, bytes, deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                     let mut replies = replies.into_iter();
                     for index in indexes {
-                        let reply = match writes[index].command() {
-                            Some(Command::Txn(txn)) => {
+                        let reply = match &writes[index] {
+                            Command::Txn(txn) => {
                                 Reply::Many(replies.by_ref().take(txn.commands.len()).collect())
                             }
                             _ => replies.next().unwrap_or(Reply::Done),
@@ -160,15 +167,15 @@ impl Requests {
             }
         }
         let index = indexes[0];
-        results[index] = Some(self.write_cross_group(&writes[index].to_command(), deadline).await);
+        results[index] = Some(self.write_cross_group(&writes[index], deadline).await);
         true
     }
 
     /// Decides which commands fail after a segment has failed as a whole with `error`.
-    fn limit_failure<W: Encode>(
+    fn limit_failure(
         &self,
         error: Error,
-        writes: &[W],
+        writes: &[Command],
         segment: Range<usize>,
         results: &mut WriteResults,
     ) {
@@ -189,7 +196,7 @@ impl Requests {
                 let growth_in_group = |index: usize| {
                     let mut groups = writes[index].keys().map(|key| self.group_of(key.slot()).ok());
                     let is_in_group = groups.any(|group| group == error.group);
-                    is_in_group.then(|| writes[index].command().map_or(Growth::Data, Command::growth))
+                    is_in_group.then(|| writes[index].growth())
                 };
                 let growths: Vec<_> = failed.iter().map(|&index| growth_in_group(index)).collect();
                 let most = growths.iter().max().copied().flatten();
@@ -208,46 +215,49 @@ impl Requests {
 ///
 /// # Errors
 /// If the first command cannot be routed.
-fn next_segment<W: Encode>(
+fn next_segment(
     metadata: &ClusterMetadata,
-    writes: &[W],
+    writes: &[Command],
     pending: impl Iterator<Item = usize>,
 ) -> Result<Segment> {
     let mut segment = Segment::default();
-    // Whether the commands so far could be part of a cross-group transaction.
-    let mut is_joinable = true;
+    // The number of leading commands that are known to fit into a cross-group transaction.
+    let mut joinable = 0;
     // Each run of consecutive commands in one group, with its start. A command that spans groups has no group.
     let mut runs: Few<(Option<GroupId>, usize)> = Few::new();
     for index in pending {
         let write = &writes[index];
         let is_first = segment.indexes.is_empty();
-        let group = match common_group(metadata, write.keys().map(|key| key.slot())) {
+        let group = match group_of_command(metadata, write) {
             Ok(group) => group,
             Err(error) if is_first => return Err(error),
             Err(_) => break,
         };
-        let groups = match group {
-            Some(group) => Some(Few::from_buf([group])),
-            None => write.command().and_then(|command| groups_of_nested(metadata, command)),
-        };
-        is_joinable &= groups.is_some() && can_join_txn(write.command());
-        let stays_in_group = group.is_some() && (is_first || groups.as_ref() == Some(&segment.groups));
-        let bytes = segment.bytes + write.bytes();
+        let bytes = segment.bytes + write.total_bytes();
         let fits = bytes <= BATCH_BYTES_TARGET;
-        let is_included = if stays_in_group { fits || is_first } else { fits && is_joinable };
-        if !is_included {
-            if is_first {
-                segment.indexes.push(index);
+        match group {
+            Some(group) if is_first => segment.groups.push(group),
+            Some(group) if fits && segment.groups[..] == [group] => {}
+            _ => {
+                let can_join = fits
+                    && can_join_txn(write)
+                    && segment.indexes[joinable..].iter().all(|&earlier| can_join_txn(&writes[earlier]));
+                let groups =
+                    group.map(|group| Few::from_buf([group])).or_else(|| groups_of_nested(metadata, write));
+                let Some(groups) = groups.filter(|_| can_join) else {
+                    segment.indexes.extend(is_first.then_some(index));
+                    break;
+                };
+                joinable = segment.indexes.len() + 1;
+                for group in groups {
+                    if let Err(at) = segment.groups.binary_search(&group) {
+                        segment.groups.insert(at, group);
+                    }
+                }
             }
-            break;
         }
         if group.is_none() || runs.last().is_none_or(|run| run.0 != group) {
             runs.push((group, segment.indexes.len()));
-        }
-        for group in groups.into_iter().flatten() {
-            if let Err(at) = segment.groups.binary_search(&group) {
-                segment.groups.insert(at, group);
-            }
         }
         segment.indexes.push(index);
         segment.bytes = bytes;
@@ -263,24 +273,30 @@ fn next_segment<W: Encode>(
 /// Returns the groups of a transaction's commands, or `None` if one of them spans groups or this is another command.
 fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few<GroupId>> {
     let Command::Txn(txn) = command else { return None };
-    let group_of = |nested: &Command| common_group(metadata, nested.keys().map(Key::slot)).ok().flatten();
+    let group_of = |nested: &Command| group_of_command(metadata, nested).ok().flatten();
     txn.commands.iter().map(group_of).collect()
 }
 
-/// Returns whether a command behaves the same as part of a larger transaction. `None` stands for a simple `SET`. The
-/// conditions of a transaction would reject all other commands too.
-fn can_join_txn(command: Option<&Command>) -> bool {
+/// Returns whether a command behaves the same as part of a larger transaction. The conditions of a transaction would
+/// reject all other commands too.
+fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
-        None => return true,
-        Some(Command::Txn(txn)) if txn.watched.is_empty() => &txn.commands[..],
-        Some(other) => slice::from_ref(other),
+        Command::Txn(txn) if txn.watched.is_empty() => &txn.commands[..],
+        other => slice::from_ref(other),
     };
     commands.iter().all(|command| command.can_be_nested() && !command.may_be_too_costly())
 }
 
-/// Fails the commands from `first` on, none of which has taken effect, so that the caller resubmits them.
-fn cut(mut results: WriteResults, first: usize) -> Vec<Result<WriteOk>> {
-    let detail = "the earlier commands of this batch reached its size or time limit; send this command in another batch";
-    results[first..].fill(Some(Err(Error::not_applied(ErrorKind::TooLarge, detail))));
-    results.into_iter().flatten().collect()
+/// Finds the first command that was refused for lack of space although it needs none. It is never one that precedes a
+/// write that may have taken effect, because its repetition would then observe or overwrite that write.
+fn first_refused_for_others(writes: &[Command], results: &[Result<WriteOk>]) -> Option<usize> {
+    let may_have_written = |(command, result): (&Command, &Result<WriteOk>)| {
+        !result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied))
+            && command.uses().any(|(_, access)| access != Access::Reads)
+    };
+    let first = writes.iter().zip(results).rposition(may_have_written).map_or(0, |last| last + 1);
+    (first..results.len()).find(|&index| {
+        matches!(results[index], Err(Error { kind: ErrorKind::QuotaExceeded | ErrorKind::DiskFull, .. }))
+            && writes[index].growth() != Growth::Data
+    })
 }

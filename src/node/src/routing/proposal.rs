@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::Mutex;
 use quorate_base::codec::Decoder;
 use quorate_base::{GroupId, NodeId, mutant};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_common::trace;
 use quorate_group::Batch;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{
@@ -97,7 +96,7 @@ impl Requests {
     /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only if no
     /// leader responds before the deadline, or if the batch is `async`.
     ///
-    /// Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
+    /// The values in the replies may be compressed. Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
     pub(super) async fn write_entry(
         &self,
         group: GroupId,
@@ -107,13 +106,10 @@ impl Requests {
         if batch.commands.len() > PROPOSAL_BYTES_MAX {
             return Err(too_large(group, batch.commands.len()));
         }
-        trace::record(|stats| stats.group = Some(group));
-        let replies = loop {
+        loop {
             // An `async` write is acknowledged before it is applied, so its group must not be able to refuse it.
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
-            if let Some(proposal) = &proposal {
-                batch = batch.with_proposal(proposal.tag());
-            }
+            batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
             match (self.until_done(group, deadline, attempt).await, &proposal) {
                 (Ok(replies), _)
@@ -125,7 +121,7 @@ impl Requests {
                         return Err(queue_full(group));
                     }
                 }
-                (Ok(replies), _) => break replies,
+                (Ok(replies), _) => return Ok(replies),
                 (Err(error), Some(proposal))
                     if error.outcome == Some(Outcome::Unknown) && Instant::now() + ROUTE_PAUSE < deadline =>
                 {
@@ -133,15 +129,12 @@ impl Requests {
                     mutant!(DecideTwice => if batch.is_txn_step { return Err(error) });
                     // Recovery is rare, so its state is kept out of the future of every write.
                     if let Some(replies) = Box::pin(self.recover(group, proposal.id(), deadline)).await? {
-                        break replies;
+                        return Ok(replies);
                     }
                 }
                 (Err(error), _) => return Err(error),
             }
-        };
-        replies
-            .decompressed()
-            .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
+        }
     }
 
     /// Returns the replies to a pending proposal, or `None` if it was not applied and never will be. Their values may

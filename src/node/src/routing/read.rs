@@ -1,30 +1,35 @@
 //! Batched reads: grouped by Raft group and consistency level, sent concurrently, and returned in request
 //! order.
 
-use std::collections::BTreeMap;
+use std::convert::identity;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
-use quorate_state::map::{DeferredRead, Lookup, ValuePart};
-use tokio::time::{Instant, timeout_at};
+use quorate_state::map::{DeferredRead, Lookup};
+use tokio::time::Instant;
 
-use super::Requests;
 use super::heavy_read::decompress_large;
-use super::router::{moving, proof, should_reroute};
-use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
+use super::router::{moving, should_reroute};
+use super::{Requests, owner_of};
+use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
-use crate::{Read, ReadOk};
+use crate::{Few, Read, ReadOk};
 
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
+
+/// The reads of a request that go to one group, with one consistency level.
+struct GroupReads {
+    group: GroupId,
+    consistency: Consistency,
+    indexes: Few<usize>,
+}
 
 impl Requests {
     /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
@@ -33,37 +38,37 @@ impl Requests {
         self.read_at_least(reads, reads.len(), deadline).await
     }
 
-    /// Like [`Self::read_many`] for the first `required` reads. The others fail with `too-large` once the results are as
-    /// large as one response of a group.
+    /// Like [`Self::read_many`] for the first `required` reads. The results end before the first of the others that is not
+    /// done once they are as large as one response of a group.
     pub(crate) async fn read_at_least(
         &self,
         reads: &[Read],
         required: usize,
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
-        let (mut results, mut missing): (ReadResults, _) = (vec![None; reads.len()], reads.len());
-        let mut charge = None;
+        let mut results: ReadResults = reads.iter().map(|_| None).collect();
+        let (mut missing, mut charge) = (reads.len(), None);
         loop {
             wait_for_evictions().await;
-            let requests = self.sort_reads(reads, &mut results).into_iter().map(|((group, _), indexes)| {
-                let consistency = reads[indexes[0]].consistency;
-                let keys =
-                    indexes.iter().map(|&index| (&reads[index].key, reads[index].part.clone())).collect();
-                async move { (group, indexes, self.read_keys(group, consistency, keys, deadline).await) }
-            });
-            for (group, indexes, mut response) in join_all(requests).await {
-                decompress_large(&mut response, |at| Some(reads[*indexes.get(at)?].part.clone())).await;
-                for (at, index) in indexes.into_iter().enumerate() {
-                    results[index] = take_result(group, &reads[index], &mut response, at, deadline);
+            match &self.sort_reads(reads, &mut results)[..] {
+                [only] => {
+                    only.settle(self.read_keys(only, reads, deadline).await, reads, &mut results, deadline)
+                }
+                groups => {
+                    let responses =
+                        join_all(groups.iter().map(|of| self.read_keys(of, reads, deadline))).await;
+                    for (of, response) in groups.iter().zip(responses) {
+                        of.settle(response, reads, &mut results, deadline);
+                    }
                 }
             }
             let left = results.iter().filter(|result| result.is_none()).count();
             if left == 0 {
-                return results.into_iter().flatten().collect();
+                break;
             }
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
             if left == missing {
-                self.await_table().await;
+                Box::pin(self.await_table()).await;
             }
             missing = left;
             // Charge the results so far to the client's buffer: they stay in memory during retries.
@@ -73,11 +78,14 @@ impl Requests {
                 charge.set(bytes);
             }
             let has_required = results.iter().take(required).all(Option::is_some);
-            let bytes_max = if has_required { READ_RESPONSE_BYTES_MAX } else { READ_BATCH_BYTES_MAX };
-            if bytes >= bytes_max {
-                refuse_remaining(&mut results, bytes_max);
+            if bytes >= if has_required { READ_RESPONSE_BYTES_MAX } else { READ_BATCH_BYTES_MAX } {
+                for result in results.iter_mut().take(required) {
+                    result.get_or_insert_with(|| Err(too_many_bytes()));
+                }
+                break;
             }
         }
+        results.into_iter().map_while(identity).collect()
     }
 
     pub(super) fn result_bytes(&self, found: &ReadOk) -> usize {
@@ -93,51 +101,60 @@ impl Requests {
     }
 
     /// Groups the pending reads into batches. Reads whose slot has no group get an error.
-    fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> BTreeMap<(GroupId, u8), Vec<usize>> {
-        let mut sorted: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-        for (index, read) in reads.iter().enumerate() {
+    fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> Few<GroupReads> {
+        let mut sorted: Few<GroupReads> = Few::new();
+        let metadata = self.require_metadata();
+        for (index, Read { key, consistency, .. }) in reads.iter().enumerate() {
             if results[index].is_some() {
                 continue;
             }
-            match self.group_of(read.key.slot()) {
-                Ok(group) => sorted.entry((group, read.consistency as u8)).or_default().push(index),
+            match metadata.as_ref().map_err(Error::clone).and_then(|metadata| owner_of(metadata, key.slot()))
+            {
+                Ok(group) => {
+                    match sorted.iter_mut().find(|of| (of.group, of.consistency) == (group, *consistency)) {
+                        Some(of) => of.indexes.push(index),
+                        None => sorted.push(GroupReads {
+                            group,
+                            consistency: *consistency,
+                            indexes: Few::from_buf([index]),
+                        }),
+                    }
+                }
                 Err(error) => results[index] = Some(Err(error.without_outcome())),
             }
         }
         sorted
     }
 
-    async fn read_keys(
-        &self,
-        group: GroupId,
-        consistency: Consistency,
-        keys: Vec<(&Key, ValuePart)>,
-        deadline: Instant,
-    ) -> Result<GroupResponse> {
-        let query = GroupQuery::Keys(keys);
-        // Fast path on the leader. Failures fall back to the router, as do traced requests, whose steps it
-        // logs.
-        if consistency != Consistency::Local
-            && !trace::enabled()
-            && let Some(replica) = self.local_leader(group)
-            && let within = deadline.min(Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX))
-            && let Ok(Ok(reading)) =
-                timeout_at(within, replica.reads().read(&query, proof(consistency))).await
-        {
-            trace::record(|stats| stats.group = Some(group));
-            return Ok(GroupResponse { reading, staleness_ms: None });
-        }
-        self.read_group(GroupRead::new(group, consistency, query, deadline), deadline).await
+    async fn read_keys(&self, of: &GroupReads, reads: &[Read], deadline: Instant) -> Result<GroupResponse> {
+        let keys = of.indexes.iter().map(|&index| (&reads[index].key, reads[index].part.clone())).collect();
+        let mut response =
+            self.read_group(GroupRead::new(of.group, of.consistency, GroupQuery::Keys(keys)), deadline).await;
+        decompress_large(&mut response, |at| Some(reads[*of.indexes.get(at)?].part.clone())).await;
+        response
     }
 }
 
-fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {
+impl GroupReads {
+    fn settle(
+        &self,
+        mut response: Result<GroupResponse>,
+        reads: &[Read],
+        results: &mut ReadResults,
+        deadline: Instant,
+    ) {
+        for (at, &index) in self.indexes.iter().enumerate() {
+            results[index] = take_result(self.group, &reads[index], &mut response, at, deadline);
+        }
+    }
+}
+
+/// Returns the error for a read that cannot be left for another batch.
+pub(super) fn too_many_bytes() -> Error {
     let detail = format!(
-        "key not read: the earlier results of this batch exceed {bytes_max} bytes; request \
-        fewer keys at once"
+        "key not read: the earlier results of this batch exceed {READ_BATCH_BYTES_MAX} bytes; request fewer keys at once"
     );
-    let full = Error::of_read(ErrorKind::TooLarge, detail);
-    results.iter_mut().filter(|result| result.is_none()).for_each(|result| *result = Some(Err(full.clone())));
+    Error::of_read(ErrorKind::TooLarge, detail)
 }
 
 /// Takes the result at index `at` out of a response. Returns `None` if the read must be retried.
@@ -151,6 +168,8 @@ fn take_result(
     let response = match response {
         Ok(response) => response,
         Err(error) if should_reroute(error, deadline) => return None,
+        // Only the first value of a response can be too large. A later one is left out instead.
+        Err(error) if error.kind == ErrorKind::TooLarge && at > 0 => return None,
         Err(error) => return Some(Err(error.clone())),
     };
     let staleness = response.staleness_ms.map(Duration::from_millis);

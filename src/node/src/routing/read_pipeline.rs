@@ -5,12 +5,15 @@
 //! may have happened earlier, so they are repeated. Each round therefore completes at least one read, regardless of
 //! concurrent writes.
 
+use std::iter::repeat_with;
+
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use tokio::time::Instant;
 
 use super::Requests;
+use super::read::too_many_bytes;
 use crate::limits::{ORDERED_READ_ROUNDS_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
 use crate::{Read, ReadOk};
 
@@ -25,7 +28,7 @@ impl Requests {
         if reads.len() == 1 || reads.iter().any(|read| read.consistency == Consistency::Local) {
             return self.read_at_least(reads, required, deadline).await;
         }
-        let mut results = Vec::with_capacity(reads.len());
+        let mut results = Vec::new();
         let (mut bytes, mut rounds, started) = (0, 0, Instant::now());
         while results.len() < reads.len() {
             let required = required.saturating_sub(results.len());
@@ -36,23 +39,26 @@ impl Requests {
                 _ => bytes >= READ_BATCH_BYTES_MAX,
             };
             if is_full {
-                let detail = format!(
-                    "key not read: the earlier reads of this pipeline returned {bytes} bytes in {rounds} rounds; \
-                     request fewer keys at once"
-                );
-                results.resize(reads.len(), Err(Error::of_read(ErrorKind::TooLarge, detail)));
+                results.extend(repeat_with(|| Err(too_many_bytes())).take(required));
                 break;
             }
             let next = self.next_round(&reads[results.len()..]);
             let starts = self.starts_of(next);
             let mut found = self.read_at_least(next, required, deadline).await;
             self.versions.learn(&found);
+            let is_cut = found.len() < next.len();
             let count =
                 count_in_order(&found, |at, found| self.is_unchanged(&starts[at], &next[at].key, found));
+            if results.is_empty() && count == reads.len() {
+                return found;
+            }
             found.truncate(count);
             bytes += found.iter().flatten().map(|found| self.result_bytes(found)).sum::<usize>();
             rounds += 1;
             results.append(&mut found);
+            if is_cut && count >= required {
+                break;
+            }
         }
         results
     }

@@ -4,6 +4,7 @@
 //! its deadline fails with `no-leader`, not applied. `proposal` handles the writes whose outcome is unknown.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -13,11 +14,10 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_group::{Batch, Contended, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_group::{Batch, Contended, Group, LeadershipProof, ProposeError, ReadIndexError};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_net::transport::CallError;
-use quorate_state::command::{Rejection, Replies, Reply};
-use tokio::time::error::Elapsed;
+use quorate_state::command::{Rejection, Replies, Reply, replies};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
@@ -66,26 +66,46 @@ impl Requests {
     pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
-        if read.consistency == Consistency::Local
-            && let Some(replica) = self.storage.replicas.get(group)
-            && self.check_log(group).is_ok()
-            && self.knows_its_slots(&replica)
-        {
-            let reached = self.monotonic.reached(group);
-            let found = self.read_local(&replica, &read.query).await;
-            if !found.reading.output.is_not_owner() && self.monotonic.admit(group, reached, &found.reading) {
+        if let Some(replica) = self.storage.replicas.get(group) {
+            let found = if read.consistency == Consistency::Local {
+                self.read_monotonic(&replica, &read).await
+            } else if self.admit_leading(&replica).is_ok() {
+                tracing::debug!(target: TARGET, group, node = self.id, "route");
+                let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
+                reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
+            } else if self.is_removed(group) {
+                None
+            } else {
+                self.read_as_follower(&replica, &read, deadline).await
+            };
+            if let Some(found) = found {
                 return Ok(found);
             }
         }
-        if read.consistency != Consistency::Local
-            && !self.is_removed(group)
-            && let Some(found) = self.read_as_follower(&read, deadline).await
-        {
-            return Ok(found);
-        }
         let has_timed_out = AtomicBool::new(false);
         let attempt = |node| self.try_read(node, &read, &has_timed_out, deadline);
-        self.until_done(group, deadline, attempt).await.map_err(Error::without_outcome)
+        // Boxing keeps the state of the retries out of the future of every read.
+        Box::pin(self.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
+    }
+
+    /// Executes a local read, unless the replica is older than an earlier read through this node.
+    async fn read_monotonic(
+        &self,
+        replica: &Arc<Group>,
+        read: &GroupRead<impl ToRead>,
+    ) -> Option<GroupResponse> {
+        if self.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
+            return None;
+        }
+        let reached = self.monotonic.reached(read.group);
+        let found = self.read_local(replica, &read.query).await;
+        let is_admitted =
+            !found.reading.output.is_not_owner() && self.monotonic.admit(read.group, reached, &found.reading);
+        is_admitted.then_some(found)
+    }
+
+    pub(super) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
+        self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }
 
     fn is_removed(&self, group: GroupId) -> bool {
@@ -204,18 +224,23 @@ impl Requests {
     ) -> Attempt<Replies> {
         tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
         if node == self.id {
-            return attempt_of(self.propose_local(group, batch.clone(), deadline).await);
+            let requests = batch.request_starts.len() + 1;
+            return attempt_of(self.propose_local(group, batch.clone(), requests, deadline).await);
         }
         let started = Instant::now();
-        let result = self.forwarder.write(node, group, batch.clone(), deadline).await;
+        let body = rpc::put_write(group, millis_until(deadline), batch, trace::current_trace().as_deref());
+        let response = self.transport.call_unordered(node, rpc::WRITE, body, left(deadline)).await;
         record_forwarded(started);
-        match result {
-            Ok(response) => attempt_of(response),
-            Err(CallError::Lost(why)) => {
-                Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
+        let why = match response.map(|response| rpc::forwarded(response, replies)) {
+            Ok(Ok(Ok(Replies { replies, .. }))) if replies.len() != batch.count as usize => {
+                format!("the response has {} replies for {} commands", replies.len(), batch.count)
             }
-            Err(CallError::NotSent(why) | CallError::Refused(why)) => Attempt::Unavailable(why),
-        }
+            Ok(Ok(response)) => return attempt_of(response),
+            Ok(Err(error)) => format!("malformed response: {error}"),
+            Err(CallError::Lost(why)) => why,
+            Err(CallError::NotSent(why) | CallError::Refused(why)) => return Attempt::Unavailable(why),
+        };
+        Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
     }
 
     async fn try_read(
@@ -280,10 +305,12 @@ impl Requests {
         }
     }
 
-    pub(crate) async fn propose_local(
+    /// Proposes a batch to the local replica. The group commit expects `requests` more once it is applied.
+    pub(super) async fn propose_local(
         &self,
         group: GroupId,
         batch: Batch,
+        requests: usize,
         deadline: Instant,
     ) -> Forwarded<Replies> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
@@ -308,6 +335,7 @@ impl Requests {
         };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();
+        let _round = self.group_commit.join(requests);
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => {
@@ -341,15 +369,15 @@ impl Requests {
             return Ok(self.read_local(&replica, &read.query).await);
         }
         self.admit_leading(&replica)?;
-        let reading = replica.reads().read(&read.query, proof(read.consistency));
+        let reading = replica.reads().read(&read.query, proof(read.consistency), deadline);
         let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
-        let reading = confirmed(read.group, timeout_at(deadline, reading.instrument(span)).await)?;
+        let reading = confirmed(read.group, reading.instrument(span).await)?;
         Ok(GroupResponse { reading, staleness_ms: None })
     }
 }
 
 /// Returns how the leader must confirm its leadership for a read that it executes itself.
-pub(super) fn proof(consistency: Consistency) -> LeadershipProof {
+fn proof(consistency: Consistency) -> LeadershipProof {
     if consistency == Consistency::Lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
 }
 
@@ -363,13 +391,12 @@ pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
 
 /// Converts the result of a leader read. If leadership could not be confirmed, the read may be retried
 /// elsewhere.
-fn confirmed<T>(group: GroupId, read: Result<Result<T, ReadIndexError>, Elapsed>) -> Forwarded<T> {
-    match read {
-        Ok(Ok(found)) => Ok(found),
-        Ok(Err(ReadIndexError::NotLeader(hint))) => Err(Declined::NotLeader(hint)),
-        Ok(Err(ReadIndexError::QueueFull)) => Err(Declined::Error(queue_full(group))),
-        Ok(Err(ReadIndexError::NoQuorum(_))) | Err(_) => Err(Declined::NotLeader(None)),
-    }
+fn confirmed<T>(group: GroupId, read: Result<T, ReadIndexError>) -> Forwarded<T> {
+    read.map_err(|error| match error {
+        ReadIndexError::NotLeader(hint) => Declined::NotLeader(hint),
+        ReadIndexError::QueueFull => Declined::Error(queue_full(group)),
+        ReadIndexError::NoQuorum(_) => Declined::NotLeader(None),
+    })
 }
 
 fn record_forwarded(started: Instant) {

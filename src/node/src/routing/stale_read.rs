@@ -16,7 +16,7 @@ use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, task};
 use quorate_group::{Group, GroupQuery, QueryResult};
 use quorate_util::clock::boot_ms;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Requests;
 use super::follower_read::ReadIndexClient;
@@ -78,7 +78,7 @@ impl Requests {
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> GroupResponse {
         if replica.reads().staleness().is_none() {
-            refresh(&self.read_indexes, replica, FIRST_REFRESH_MAX).await;
+            Box::pin(refresh(&self.read_indexes, replica, FIRST_REFRESH_MAX)).await;
         }
         let (staleness, undecided_ms) =
             (replica.reads().staleness(), replica.reads().undecided_for_ms(query));
@@ -104,7 +104,10 @@ async fn refresh(read_indexes: &ReadIndexClient, replica: &Arc<Group>, within: D
         let index = if replica.leads() {
             replica.reads().read_index(false).await.ok()?
         } else {
-            read_indexes.read_index(replica, replica.status().leader()?, false).await?.index
+            read_indexes
+                .read_index(replica, (replica.status().leader()?, false), Instant::now() + within)
+                .await?
+                .index
         };
         replica.reads().caught_up(index, started_ms).await.ok()
     };

@@ -2,18 +2,18 @@
 //! same key keep their order.
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 
 use futures_util::future::{join, join_all};
 use quorate_base::GroupId;
+use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES};
 use quorate_base::slot::Slot;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::Batch;
-use quorate_state::command::{CompressionThreshold, Encode, Rejection, Replies, Reply};
-use quorate_state::map::KeyRef;
+use quorate_state::command::{Command, Rejection, Replies, Reply};
 use quorate_util::outcome::Outcome;
-use smallvec::smallvec;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -42,9 +42,9 @@ impl Requests {
     /// Executes writes, in order within each group. A write that was misrouted or hit a locked key is retried
     /// until the deadline. A round that completes some writes does not count towards it, because a log entry takes only
     /// a few expensive ones. `weakest` is the weakest replication mode allowed.
-    pub(crate) async fn write_many<W: Encode + Sync>(
+    pub(crate) async fn write_many(
         &self,
-        writes: &[W],
+        writes: &[Command],
         weakest: ReplicationMode,
         mut deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
@@ -52,40 +52,32 @@ impl Requests {
         let (mut completed_before, mut round_started_at) = (0, None::<Instant>);
         loop {
             let (mut groups, cross_group) = self.sort_writes(writes, &mut results);
-            let crosses = !cross_group.is_empty();
-            let cross_group =
-                cross_group.into_iter().filter_map(|index| Some((index, writes[index].command()?)));
-            let cross_group = cross_group
-                .map(async |(index, write)| (index, self.write_cross_group(write, deadline).await));
-            let last = groups.pop();
-            let others =
-                groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
-            // Most requests involve one group, so there are no concurrent futures to join.
-            let (completed, crossed): (Few<_>, _) = match last {
-                Some(only) if others.len() == 0 && !crosses => {
-                    (smallvec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())
+            if let ([only], []) = (&mut groups[..], &cross_group[..]) {
+                self.write_in_order(only, writes, weakest, deadline).await;
+            } else {
+                let within = groups.iter_mut().map(|of| self.write_in_order(of, writes, weakest, deadline));
+                let across =
+                    cross_group.iter().map(|&index| self.write_cross_group(&writes[index], deadline));
+                let (_, crossed) = join(join_all(within), join_all(across)).await;
+                for (index, result) in cross_group.into_iter().zip(crossed) {
+                    results[index] = Some(result);
                 }
-                last => {
-                    let last = last.map(|group| self.write_in_order(group, writes, weakest, deadline));
-                    let (completed, crossed) =
-                        join(join_all(others.chain(last)), join_all(cross_group)).await;
-                    (completed.into(), crossed)
-                }
-            };
-            crossed.into_iter().for_each(|(index, result)| results[index] = Some(result));
-            let moved = completed.iter().filter(|group| group.is_moving).count();
-            completed.into_iter().for_each(|group| group.settle(&mut results, deadline));
+            }
+            let is_moving = groups.iter().any(|of| of.is_moving);
+            for of in groups {
+                of.settle(&mut results, deadline);
+            }
             refuse_if_full(&mut results);
             if results.iter().all(Option::is_some) {
-                return results.into_iter().flatten().collect();
+                return results.into_iter().map_while(identity).collect();
             }
             let completed = results.iter().flatten().flatten().count();
             if let Some(started_at) = round_started_at.filter(|_| completed > completed_before) {
                 deadline += started_at.elapsed();
             }
             (completed_before, round_started_at) = (completed, Some(Instant::now()));
-            if moved > 0 {
-                self.await_table().await;
+            if is_moving {
+                Box::pin(self.await_table()).await;
             }
         }
     }
@@ -93,15 +85,11 @@ impl Requests {
     /// Groups the pending writes by Raft group, and returns the indexes of cross-group writes separately. To
     /// keep per-key order, a cross-group write is deferred while earlier writes to its keys are pending, and
     /// later writes to its keys are deferred behind it. Writes whose slot has no group get an error.
-    fn sort_writes<W: Encode>(
-        &self,
-        writes: &[W],
-        results: &mut WriteResults,
-    ) -> (Few<GroupWrites>, Vec<usize>) {
+    fn sort_writes(&self, writes: &[Command], results: &mut WriteResults) -> (Few<GroupWrites>, Vec<usize>) {
         let mut groups = Few::new();
         // The keys of single-group writes are collected only once a cross-group write appears.
         let (mut cross_group, mut within, mut blocked) =
-            (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
+            (Vec::new(), None::<BTreeSet<&Key>>, BTreeSet::new());
         // With two versions of the slot table, two writes to one key could go to different groups at the same time.
         let metadata = self.require_metadata();
         for (index, write) in writes.iter().enumerate() {
@@ -109,8 +97,7 @@ impl Requests {
                 continue;
             }
             let metadata = metadata.as_ref().map_err(Error::clone);
-            let slots = write.keys().map(|key| key.slot());
-            let group = match metadata.and_then(|metadata| common_group(metadata, slots)) {
+            let group = match metadata.and_then(|metadata| group_of_command(metadata, write)) {
                 Ok(group) => group,
                 Err(error) => {
                     results[index] = Some(Err(error));
@@ -137,47 +124,42 @@ impl Requests {
 
     /// Returns the group of these slots, or `None` if they are in several groups.
     pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
-        common_group(&*self.require_metadata()?, slots)
+        self.with_metadata(|metadata| common_group(metadata, slots))
     }
 
     /// Sends some writes to their group, and records the results that are final.
-    pub(super) async fn write_to_group<W: Encode>(
+    pub(super) async fn write_to_group(
         &self,
         (group, indexes): (GroupId, Few<usize>),
-        writes: &[W],
+        writes: &[Command],
         results: &mut WriteResults,
         weakest: ReplicationMode,
         deadline: Instant,
     ) {
-        let of = GroupWrites { group, indexes, responses: Few::new(), is_moving: false };
-        let sent = self.write_in_order(of, writes, weakest, deadline).await;
-        let is_moving = sent.is_moving;
-        sent.settle(results, deadline);
+        let mut of = GroupWrites { group, indexes, responses: Few::new(), is_moving: false };
+        self.write_in_order(&mut of, writes, weakest, deadline).await;
+        let is_moving = of.is_moving;
+        of.settle(results, deadline);
         if is_moving {
-            self.await_table().await;
+            Box::pin(self.await_table()).await;
         }
     }
 
     /// Sends the writes of one group, as many at a time as fit into one entry. Stops early if the replies are large, so
     /// that the caller can check their total size.
-    async fn write_in_order<W: Encode>(
+    async fn write_in_order(
         &self,
-        mut of: GroupWrites,
-        writes: &[W],
+        of: &mut GroupWrites,
+        writes: &[Command],
         weakest: ReplicationMode,
         mut deadline: Instant,
-    ) -> GroupWrites {
-        let keys = of.indexes.iter().flat_map(|&index| writes[index].keys());
-        let configured = self
-            .metadata()
-            .and_then(|metadata| keys.map(|key| metadata.replication_of(key.namespace())).min());
-        let replication = configured.unwrap_or_default().min(weakest);
+    ) {
         let (mut sent, mut reply_bytes) = (0, 0);
         while sent < of.indexes.len() && reply_bytes < ENTRY_BUDGET_BYTES {
-            let from = |namespace| self.compress_min_bytes(namespace);
-            let (batch, count) = next_batch(writes, &of.indexes[sent..], &from);
+            let batch = next_batch(self.metadata().as_deref(), writes, &of.indexes[sent..], weakest);
+            let count = batch.count as usize;
             let is_staged = count == 1 && batch.commands.len() > unstaged_bytes_max();
-            let response = self.write_group(of.group, batch.with_replication(replication), deadline).await;
+            let response = self.write_group(of.group, batch, deadline).await;
             if is_staged && response.is_ok() {
                 deadline = after_progress(deadline);
             }
@@ -203,14 +185,18 @@ impl Requests {
                 break;
             }
         }
-        of
     }
 }
 
-pub(super) fn common_group(
-    metadata: &ClusterMetadata,
-    slots: impl Iterator<Item = Slot>,
-) -> Result<Option<GroupId>> {
+/// Returns the group of a command's keys, or `None` if they are in several groups.
+pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) -> Result<Option<GroupId>> {
+    match command.only_slot() {
+        Some(slot) => owner_of(metadata, slot).map(Some),
+        None => common_group(metadata, command.keys().map(Key::slot)),
+    }
+}
+
+fn common_group(metadata: &ClusterMetadata, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
     let mut groups = slots.map(|slot| owner_of(metadata, slot));
     let no_key = || {
         Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
@@ -249,24 +235,37 @@ pub(super) fn after_unknown_outcome() -> Error {
     Error::not_applied(ErrorKind::Timeout, detail)
 }
 
-/// Encodes at least one of these writes, and as many as fit into one log entry and its response. `from` gives
-/// each namespace's compression threshold.
-fn next_batch<W: Encode>(writes: &[W], indexes: &[usize], from: CompressionThreshold<'_>) -> (Batch, usize) {
-    let mut bytes = 0;
-    let fits = |index: &&usize| {
-        let is_first = bytes == 0;
-        bytes += writes[**index].bytes();
-        is_first || bytes <= BATCH_BYTES_TARGET
-    };
-    let count = indexes.iter().take(BATCH_COMMANDS_MAX).take_while(fits).count();
+/// Encodes at least one of these writes, and as many as fit into one log entry and its response. The namespaces of their
+/// keys decide about compression, and about the replication mode, which is at least `weakest`.
+fn next_batch(
+    metadata: Option<&ClusterMetadata>,
+    writes: &[Command],
+    indexes: &[usize],
+    weakest: ReplicationMode,
+) -> Batch {
+    let (mut count, mut bytes) = (0, 0);
+    for &index in indexes.iter().take(BATCH_COMMANDS_MAX) {
+        let more = writes[index].total_bytes();
+        if count > 0 && bytes + more > BATCH_BYTES_TARGET {
+            break;
+        }
+        (count, bytes) = (count + 1, bytes + more);
+    }
+    let metadata = metadata.filter(|metadata| !metadata.settings.is_empty());
+    let mut replication = if metadata.is_some() { weakest } else { ReplicationMode::default().min(weakest) };
     let mut commands = Vec::with_capacity(bytes);
     for &index in &indexes[..count] {
-        match writes[index].compressed(from) {
-            Some(compressed) => Encode::put(&compressed, &mut commands),
-            None => writes[index].put(&mut commands),
+        let write = &writes[index];
+        let mut compressed = None;
+        if let Some(metadata) = metadata {
+            for key in write.keys() {
+                replication = replication.min(metadata.replication_of(key.namespace()));
+            }
+            compressed = write.with_compressed(&|namespace| metadata.compress_min_bytes(namespace));
         }
+        compressed.as_ref().unwrap_or(write).put(&mut commands);
     }
-    (Batch::encoded(commands.into(), count), count)
+    Batch::encoded(commands.into(), count).with_replication(replication)
 }
 
 impl GroupWrites {
@@ -322,6 +321,8 @@ fn result_of(result: WriteOk, deadline: Instant) -> Option<Result<WriteOk>> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use smallvec::smallvec;
 
     use super::*;
 

@@ -11,7 +11,6 @@ use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
 use quorate_group::{Batch, wire};
 use quorate_net::transport::Service;
-use quorate_state::command::{proposals, put_proposals};
 use serde::{Deserialize, Serialize};
 
 pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
@@ -100,17 +99,17 @@ pub(crate) fn put_write(
     trace: Option<&RequestTrace>,
 ) -> Bytes {
     forward(trace, |out| {
-        put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch, batch.is_joined));
+        put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch));
+        put_value(out, &(&batch.request_starts, &batch.tag));
         put_bytes(out, &batch.commands);
-        put_proposals(out, &batch.proposals);
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
-    let (group, timeout_ms, count, replication, latch, is_joined) = input.value()?;
+    let (group, timeout_ms, count, replication, latch) = input.value()?;
+    let (request_starts, tag) = input.value()?;
     let mut batch = Batch::received(input.bytes()?, count).with_latch(latch);
-    batch.is_joined = is_joined;
-    batch.proposals = proposals(input, count as usize)?.into();
+    (batch.request_starts, batch.tag) = (request_starts, tag);
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 

@@ -13,9 +13,6 @@ use quorate_state::map::{
     KeyPage, SlotSpan, entry, lookup, part, put_entry, put_lookup, put_part, slot_spans,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
-
-use crate::deadline::millis_until;
 
 /// A key to read, or a reference to one.
 pub trait ToRead: Borrow<Key> + Serialize + Clone + Send + Sync {}
@@ -36,13 +33,9 @@ pub struct GroupRead<K = Key> {
 }
 
 impl<K> GroupRead<K> {
-    pub(crate) fn new(
-        group: GroupId,
-        consistency: Consistency,
-        query: GroupQuery<K>,
-        deadline: Instant,
-    ) -> Self {
-        Self { group, consistency, timeout_ms: millis_until(deadline), query }
+    /// Returns a read whose timeout is set when it is sent.
+    pub(crate) fn new(group: GroupId, consistency: Consistency, query: GroupQuery<K>) -> Self {
+        Self { group, consistency, timeout_ms: 0, query }
     }
 }
 

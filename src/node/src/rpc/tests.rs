@@ -184,7 +184,8 @@ proptest! {
     fn forwarded_write_round_trips(group: u32, timeout_ms: u64, count: u32, sequence: u64, commands in bytes()) {
         let id = ProposalId { sender: Sender { node: 3, incarnation: timeout_ms }, sequence };
         let tag = ProposalTag { id, acknowledged_below: sequence / 2, acknowledged: vec![sequence / 3] };
-        let batch = Batch::received(commands, count).with_proposal(tag);
+        let mut batch = Batch::received(commands, count);
+        (batch.tag, batch.request_starts) = (Some(tag), vec![count / 2]);
         for trace in [None, Some(RequestTrace::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
             let body = rpc::put_write(group, timeout_ms, &batch, trace.as_deref());
             let message = trace.map(|trace| trace.message());

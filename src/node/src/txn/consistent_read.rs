@@ -16,7 +16,6 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::{Command, Condition, Get, Reply, Txn};
-use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
@@ -72,40 +71,27 @@ impl KeyStart {
 }
 
 impl Requests {
-    /// Returns, for keys of several groups, the conditions that they stay as the local replicas have them now. One
-    /// group needs none, because its keys are read from one state.
-    pub(crate) fn unchanged_conditions(&self, keys: &[(GroupId, KeyRef<'_>)]) -> Vec<Option<Condition>> {
-        let mut conditions = vec![None; keys.len()];
-        if keys.windows(2).all(|pair| pair[0].0 == pair[1].0) {
-            return conditions;
-        }
-        let mut groups: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (index, (group, _)) in keys.iter().enumerate() {
-            groups.entry(*group).or_default().push(index);
-        }
-        for (group, indexes) in groups {
-            let Some(replica) = self.storage.replicas.get(group) else { continue };
-            let own_keys = indexes.iter().map(|&index| keys[index].1);
-            let found = replica.map().read().view().unchanged_conditions(own_keys);
-            for (&index, condition) in indexes.iter().zip(found) {
-                conditions[index] = condition;
-            }
-        }
-        conditions
-    }
-
     /// Returns one [`KeyStart`] for each read. Must be called before the reads begin.
     pub(crate) fn starts_of(&self, reads: &[Read]) -> Vec<KeyStart> {
-        // No result comes from the meta group, so a key without a group counts as changed.
-        let group_of = |key: &Key| self.group_of(key.slot()).unwrap_or(META_GROUP);
-        let keys: Vec<_> = reads.iter().map(|read| (group_of(&read.key), KeyRef::from(&read.key))).collect();
-        let conditions = self.unchanged_conditions(&keys);
-        let start = |(&(group, _), condition): (&(GroupId, KeyRef<'_>), Option<Condition>)| KeyStart {
-            group,
-            known_version: self.versions.get(group),
-            condition,
+        let metadata = self.metadata();
+        let start = |read: &Read| {
+            // No result comes from the meta group, so a key without a group counts as changed.
+            let group = metadata
+                .as_ref()
+                .and_then(|metadata| metadata.group_of(read.key.slot()))
+                .unwrap_or(META_GROUP);
+            KeyStart { group, known_version: self.versions.get(group), condition: None }
         };
-        keys.iter().zip(conditions).map(start).collect()
+        let mut starts: Vec<KeyStart> = reads.iter().map(start).collect();
+        // One group needs no conditions, because its keys are read from one state.
+        if starts.iter().any(|start| start.group != starts[0].group) {
+            for (start, read) in starts.iter_mut().zip(reads) {
+                let replica = self.storage.replicas.get(start.group);
+                start.condition =
+                    replica.and_then(|replica| replica.map().read().view().unchanged_condition(&read.key));
+            }
+        }
+        starts
     }
 
     /// Returns whether `found` is certainly the state that the key had when the read began.
@@ -144,11 +130,12 @@ impl Requests {
             }
             let keys = reads.iter().map(|read| &read.key);
             let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
-            if self.are_unchanged(&found, deadline).await.unwrap_or(false) {
+            // Boxing keeps the state of the rarer cases out of the future of every read.
+            if Box::pin(self.are_unchanged(&found, deadline)).await.unwrap_or(false) {
                 return results;
             }
         }
-        self.read_by_transaction(reads, deadline).await
+        Box::pin(self.read_by_transaction(reads, deadline)).await
     }
 
     /// Returns whether all conditions are currently true. If so, they were all true at one time: after the
@@ -163,7 +150,7 @@ impl Requests {
             groups.entry(self.group_of(key.slot())?).or_default().push((key, *condition));
         }
         let checks = groups.into_iter().map(async |(group, keys)| {
-            let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::Compare(keys), deadline);
+            let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::Compare(keys));
             let response = self.read_group(read, deadline).await;
             response.map(|response| response.reading.output == QueryOutput::Compared(true))
         });

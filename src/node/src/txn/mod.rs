@@ -31,8 +31,8 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_state::command::{
-    Branch, Command, Condition, Decide, Delegated, Encode, MoveElement, Prepare, ProposalTag, Rejection,
-    Replies, Reply, Txn, TxnId,
+    Branch, Command, Condition, Decide, Delegated, MoveElement, Prepare, ProposalTag, Rejection, Replies,
+    Reply, Txn, TxnId,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_util::outcome::Outcome;
@@ -74,7 +74,7 @@ impl GroupShare {
     /// Returns whether transferring and applying the share may take much longer than a usual step.
     fn is_large(&self) -> bool {
         let watched = self.watched.iter().map(|watched| size_of_val(watched) + watched.0.as_bytes().len());
-        watched.chain(self.commands.iter().map(Encode::bytes)).sum::<usize>()
+        watched.chain(self.commands.iter().map(Command::total_bytes)).sum::<usize>()
             >= TXN_LARGE_BYTES.min(unstaged_bytes_max())
     }
 }
@@ -246,7 +246,8 @@ impl Requests {
     }
 
     fn shares(&self, txn: &Txn) -> Result<BTreeMap<GroupId, GroupShare>> {
-        let from = |namespace| self.compress_min_bytes(namespace);
+        let from =
+            |namespace| self.metadata.with(|metadata| metadata.compress_min_bytes(namespace)).flatten();
         let mut shares: BTreeMap<GroupId, GroupShare> = BTreeMap::new();
         for (key, condition) in &txn.watched {
             shares.entry(self.group_of(key.slot())?).or_default().watched.push((key.clone(), *condition));
@@ -256,7 +257,7 @@ impl Requests {
                 Error::not_applied(ErrorKind::Moving, "a key's slot has just migrated; try again")
             })?;
             let share = shares.entry(group).or_default();
-            share.commands.push(command.compressed(&from).unwrap_or_else(|| command.clone()));
+            share.commands.push(command.with_compressed(&from).unwrap_or_else(|| command.clone()));
             share.indexes.push(index);
         }
         for share in shares.values_mut() {
@@ -442,7 +443,7 @@ impl Requests {
             return Ok(own.max(known));
         }
         let query = GroupQuery::<Key>::Keys(Vec::new());
-        let read = GroupRead::new(group, Consistency::Linearizable, query, deadline);
+        let read = GroupRead::new(group, Consistency::Linearizable, query);
         let response = self.read_group(read, deadline).await;
         response.map(|response| response.reading.time_ms).map_err(not_applied)
     }

@@ -148,7 +148,7 @@ pub(super) async fn read_page(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Option<ChangesPage>> {
-    let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request), deadline);
+    let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request));
     match requests.read_group(read, deadline).await?.reading.output {
         QueryOutput::Changes(page) => Ok(page),
         _ => Err(Error::of_read(

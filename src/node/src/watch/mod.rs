@@ -339,7 +339,10 @@ impl Watcher {
         if reads.is_empty() {
             return Ok(());
         }
-        let found = self.requests.read_many(&reads, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let found = self.requests.read_at_least(&reads, 1, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        if let Some(&unread) = indexes.get(found.len()) {
+            chunk.truncate(unread);
+        }
         for (index, found) in indexes.into_iter().zip(found) {
             match found {
                 Ok(ReadOk { entry, time_ms, .. }) => {

@@ -111,15 +111,6 @@ pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session
     }
 }
 
-/// Counts commands that were allowed without [`check_command`], in the same way as that function.
-pub(crate) fn count_allowed(authenticator: &Authenticator, caller: &Result<Caller, Denied>, commands: usize) {
-    if !matches!(caller, Ok(Caller::Trusted)) {
-        for _ in 0..commands {
-            authenticator.count(GuardedProtocol::Resp, None);
-        }
-    }
-}
-
 pub(crate) fn check_plan(
     authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,

@@ -32,6 +32,8 @@ use quorate_commands::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::{YieldBudget, poll_only_when_woken};
+use quorate_common::trace;
+use quorate_common::trace::Protocol;
 use quorate_net::admission::Ticket;
 use quorate_net::tls::Stream;
 use tokio::io::AsyncWriteExt;
@@ -121,7 +123,7 @@ pub(crate) async fn serve(
     let result = tokio::select! {
         biased;
         () = client.account.evicted() => Ok(()),
-        result = client.account.scope(served) => result,
+        result = client.account.scope(trace::scope(Protocol::Resp, served)) => result,
     };
     if client.account.is_evicted() {
         tracing::warn!(addr = %client.addr, "disconnected a Redis client: client buffers exceed --client-memory-max");
@@ -180,27 +182,37 @@ impl Connection {
 
     async fn serve(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> CloseReason {
         loop {
-            self.input_charge.grow_to(self.input.len());
-            let (frames, protocol_error) = self.next_batch();
-            self.charge_arguments(&frames);
-            let idle = frames.is_empty() && protocol_error.is_none();
-            if let Err(reason) = self.execute(&frames, signals.as_mut()).await {
+            match self.execute_input(signals.as_mut()).await {
+                Ok(true) if !self.input.is_empty() => continue,
+                Ok(_) => {}
+                Err(reason) => return reason,
+            }
+            self.charge_arguments(&[]);
+            self.release_buffers();
+            if let Err(reason) = self.wait(signals.as_mut()).await {
                 return reason;
             }
-            buffers::release_frames(frames);
-            match protocol_error {
-                Some(error) if error.ends_connection() => return CloseReason::Malformed(error),
-                Some(error) => self.reject(error),
-                None => {}
-            }
-            if idle {
-                self.release_buffers();
-                if let Err(reason) = self.wait(signals.as_mut()).await {
-                    return reason;
-                }
-                self.time_slice = YieldBudget::start();
-            }
+            self.time_slice = YieldBudget::default();
         }
+    }
+
+    /// Parses and executes one batch of commands. Returns whether there was any.
+    async fn execute_input(
+        &mut self,
+        signals: Pin<&mut impl Future<Output = Signal>>,
+    ) -> Result<bool, CloseReason> {
+        self.input_charge.grow_to(self.input.len());
+        let (frames, protocol_error) = self.next_batch();
+        self.charge_arguments(&frames);
+        let has_commands = !frames.is_empty() || protocol_error.is_some();
+        self.execute(&frames, signals).await?;
+        buffers::release_frames(frames);
+        match protocol_error {
+            Some(error) if error.ends_connection() => return Err(CloseReason::Malformed(error)),
+            Some(error) => self.reject(error),
+            None => {}
+        }
+        Ok(has_commands)
     }
 
     fn next_batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
@@ -301,7 +313,9 @@ impl Connection {
             if self.session.closing {
                 return Err(CloseReason::ByCommand);
             }
-            self.wait_if_blocked(signals.as_mut()).await?;
+            if self.session.blocked.is_some() {
+                Box::pin(self.wait_if_blocked(signals.as_mut())).await?;
+            }
             while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
                 self.send_when_writable().await?;
             }

@@ -5,19 +5,18 @@
 //! order (`docs/decisions/mixed-pipelines.md`). A command's plan decides whether it writes, because some commands can
 //! do either.
 
-mod get_fast_path;
 mod prepare;
 mod read_through;
 mod run;
 mod script_batch;
 mod send_reply;
-mod set_fast_path;
 mod slow_request;
 mod tracking_invalidations;
 mod unbatched;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::pin::pin;
 
 use bytes::BytesMut;
 use quorate_base::blocking;
@@ -36,22 +35,24 @@ use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{LoadedKey, Read, ReadOk, WriteOk};
-use quorate_state::command::{Command, Encode, Reply};
+use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
+use quorate_state::command::{Command, Reply};
 use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome;
+use quorate_util::random;
 use tokio::time::Instant;
+use tracing::Span;
 
 use self::run::{CommandRun, Step};
 use self::slow_request::RunStart;
 use crate::large_reply::BuildCost;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
-    RESP_RUN_TXN_COMMANDS_MAX,
+    RESP_RUN_TXN_COMMANDS_MAX, RESP_YIELD_CHECK_BYTES,
 };
-use crate::reply::{hit_reply_limit, read_reply, write_reply};
+use crate::reply::{read_reply, write_reply};
 use crate::server::ServerCommand;
-use crate::session::{ListenerKind, Session, WriteScope};
+use crate::session::{ListenerKind, Session};
 use crate::{RespShared, acl, command_table, transaction};
 
 /// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
@@ -79,7 +80,7 @@ enum PreparedCommand {
 }
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
-/// of the next command to execute.
+/// of the next command to execute. The caller provides the [`trace::scope`].
 pub(crate) async fn execute_run(
     shared: &RespShared,
     session: &mut Session,
@@ -94,7 +95,7 @@ pub(crate) async fn execute_run(
         shared.metrics.record_rejection(entry.map(|entry| entry.row), &reply);
         session.write_reply(&reply, out);
         session.on_transient_rejection(entry);
-        shared.metrics.record_latency(1, None, started_at.elapsed());
+        shared.metrics.record_latency(1, started_at.elapsed());
         return at + 1;
     };
     let first = session.commands + 1;
@@ -106,38 +107,26 @@ pub(crate) async fn execute_run(
         session.write_queued_messages(&shared.broker, out);
     }
     let start = RunStart::new(session, &frames[at]);
-    let is_tracking = session.tracking.is_some();
     let replies_at = out.len();
     let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
     if let Some(tracking) = &mut session.tracking {
         let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
-    let needs_slow_path = trace::enabled() || is_tracking;
-    let (gets, stats) = if needs_slow_path {
-        Default::default()
-    } else {
-        get_fast_path::execute(shared, node, session, (&caller, &context), &frames[at..], out).await
+    let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
+    let mut executor =
+        Executor { shared, node, context, caller, session, started_at, uncached: BTreeMap::new() };
+    let next = {
+        let mut work = pin!(executor.advance(frames, at, out));
+        poll_fn(|cx| {
+            let _entered = span.as_ref().map(Span::enter);
+            work.as_mut().poll(cx)
+        })
+        .await
     };
-    let (next, stats, row) = if gets > 0 {
-        let row = command_table::find(get_fast_path::GET.as_bytes()).map(|entry| entry.row);
-        row.inspect(|row| shared.metrics.record_successes(*row, gets as u64));
-        session.client.record_command(row);
-        (at + gets, stats, row)
-    } else {
-        let traced = start_trace(&frames[at], client, first);
-        let request = trace::RequestContext::new(Protocol::Resp, traced, false);
-        let mut executor =
-            Executor { shared, node, context, caller, session, started_at, uncached: BTreeMap::new() };
-        let (next, stats, _) = {
-            // The future is large, and would otherwise be part of every idle connection.
-            let work = Box::pin(executor.advance(frames, at, out));
-            trace::with_context(request, work).await
-        };
-        executor.invalidate_uncached(out);
-        session.decoded_charge.set(0);
-        (next, stats, None)
-    };
+    executor.invalidate_uncached(out);
+    session.decoded_charge.set(0);
+    let stats = trace::end_request();
     if session.tracking.is_some() {
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
@@ -150,7 +139,7 @@ pub(crate) async fn execute_run(
         acl::charge_rate_limit(node.authenticator(), session, next - at);
     }
     let elapsed = started_at.elapsed();
-    shared.metrics.record_latency((next - at) as u64, row, elapsed);
+    shared.metrics.record_latency((next - at) as u64, elapsed);
     node.record_latency(Protocol::Resp, &stats, elapsed);
     // A command that blocks is attempted in several runs, and completes only in the last one.
     let completed = &frames[at..next];
@@ -176,9 +165,11 @@ pub(crate) async fn execute_run(
     next
 }
 
-fn start_trace(frame: &Frame, client: u64, command: u64) -> Option<Arc<RequestTrace>> {
-    trace::enabled()
-        .then(|| RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None))
+fn start_trace(frame: &Frame, client: u64, command: u64) -> Span {
+    let traced = RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None);
+    let span = traced.span().clone();
+    trace::set_trace(traced);
+    span
 }
 
 /// Returns a request id made of the connection's id and the command's sequence number, both starting at 1.
@@ -205,29 +196,30 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    async fn advance(&mut self, frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
-        let sets = self.execute_simple_sets(&frames[at..], out).await;
-        if sets > 0 {
-            return at + sets;
+    /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of data commands
+    /// is boxed, because this future is part of every connection.
+    async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
+        if frames[at][0].eq_ignore_ascii_case(b"select") {
+            Box::pin(self.catch_up_for_select(&frames[at])).await;
         }
-        self.catch_up_for_select(&frames[at]).await;
-        let frames = match self.load_missing(&frames[at..]).await {
-            Ok(loaded) => &frames[..at + loaded],
-            Err(error) => {
-                self.send_reply(error, true, out).await;
-                return at + 1;
+        let has_loader = self.node.read_through().has_loader(self.context.namespace);
+        if has_loader && self.session.queue.is_none() {
+            match Box::pin(self.load_missing(&frames[at..])).await {
+                Ok(loaded) => frames = &frames[..at + loaded],
+                Err(error) => {
+                    self.send_reply(error, true, out).await;
+                    return at + 1;
+                }
             }
-        };
+        }
         let commands = frames.len() - at;
         let mut run = CommandRun::new(commands);
         // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
-        let may_mix = commands > 1
-            && self.session.tracking.is_none()
-            && !self.node.read_through().has_loader(self.context.namespace);
+        let may_mix = commands > 1 && self.session.tracking.is_none() && !has_loader;
         // A `local` read that follows a logged one could return an older value.
         let may_log_reads =
             may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
-        let mut time_slice = YieldBudget::start();
+        let mut time_slice = YieldBudget::default();
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
             let has = |property| entry.is_some_and(|entry| entry.spec.has(property));
@@ -242,6 +234,9 @@ impl Executor<'_> {
                 break;
             }
             let row = entry.map(|entry| entry.row);
+            if !run.steps.is_empty() {
+                self.context.seed = random::bits64();
+            }
             let prepared = self.prepare(entry, frame);
             if !run.reserve_reads(self.node, &prepared) {
                 break;
@@ -284,7 +279,8 @@ impl Executor<'_> {
                     run.push_step(row, Step::Ready(Value::OK));
                 }
                 PreparedCommand::Server(ServerCommand::Exec) if run.multi_at.is_some() => {
-                    let planned = transaction::plan_batched(self.node, self.context, self.session).await;
+                    let planned =
+                        Box::pin(transaction::plan_batched(self.node, self.context, self.session)).await;
                     let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
                     run.count_txn_reads(self.node, &txn);
                     run.needs_replies = true;
@@ -293,11 +289,11 @@ impl Executor<'_> {
                 _ if !run.steps.is_empty() => break,
                 PreparedCommand::Server(ServerCommand::Eval(_)) => {
                     self.session.client.record_command(row);
-                    return at + self.run_scripts(&frames[at..], out).await;
+                    return at + Box::pin(self.run_scripts(&frames[at..], out)).await;
                 }
                 prepared => {
                     self.session.client.record_command(row);
-                    let reply = self.execute_alone(prepared, frame).await;
+                    let reply = Box::pin(self.execute_alone(prepared, frame)).await;
                     if self.session.blocked.is_some() {
                         return at;
                     }
@@ -311,7 +307,7 @@ impl Executor<'_> {
             }
         }
         self.session.client.record_command(run.steps.last().and_then(|(row, _)| *row));
-        at + self.finish(run, out).await
+        at + self.finish(&mut run, out).await
     }
 
     fn deadline(&self) -> Instant {
@@ -324,52 +320,29 @@ impl Executor<'_> {
 
     /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
     /// Commands that failed only because of the others are left for the next run.
-    async fn finish(&mut self, mut run: CommandRun, out: &mut BytesMut) -> usize {
-        let reads = std::mem::take(&mut run.reads);
-        let deadline = self.deadline();
-        let tracked = self.tracked_keys(&reads);
-        let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
+    async fn finish(&mut self, run: &mut CommandRun, out: &mut BytesMut) -> usize {
         let has_writes = !run.writes.is_empty();
-        let first_command_reads = if has_writes { None } else { run.steps.iter().find_map(count) };
-        let uncached = self.uncached_for(&reads);
-        let is_snapshot = reads.len() > 1 && first_command_reads == Some(reads.len());
-        let mut found = match first_command_reads {
-            Some(_) if is_snapshot => self.node.read_consistent(reads, deadline).await,
-            Some(required) => self.node.read_pipeline(reads, required, deadline).await,
-            None => Vec::new(),
-        };
-        uncached.complete(&mut found);
-        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
-        let is_ordered = match run.steps.len() {
-            // A single cross-group write, such as `MSET`, shares the transaction of concurrent pipelines.
-            1 => run.writes.len() == 1,
-            _ => self.session.listener_kind == ListenerKind::Standalone || run.may_return_data(),
-        };
-        let written = self.write(&run.writes, !run.needs_replies, is_ordered).await;
-        self.record_versions(&tracked, &found);
-        if let Some(tracking) = &mut self.session.tracking {
-            let written = run.writes.iter().zip(&written);
-            tracking.record_versions(
-                written.filter_map(|(write, written)| {
-                    Some((write.keys().next(), &written.as_ref().ok()?.reply))
-                }),
-            );
-        }
-        if let Some(retry) = run.find_retry(&written) {
-            run.steps.truncate(retry.step);
-            self.session.rewind_transaction();
-            // Otherwise each run would log the whole rest of the pipeline again, and charge it to the rate limit.
-            self.session.run_commands_max = if retry.is_out_of_space { 1 } else { retry.step + 1 };
+        let (mut found, mut written) = (Vec::new(), Vec::new());
+        let is_snapshot = run.reads.len() > 1 && run.first_command_reads() == run.reads.len();
+        if has_writes {
+            let Completed { results, stop } = self.write(run).await;
+            if let Some(stop) = stop {
+                let resumed = run.step_of_write(results.len());
+                run.steps.truncate(resumed);
+                self.resume_after(if stop == Stop::OutOfSpace { 0 } else { resumed });
+            }
+            written = results;
+        } else if !run.reads.is_empty() {
+            found = self.read_keys(&run.reads, run.first_command_reads()).await;
         }
         let (mut found, mut written) = (found.into_iter(), written.into_iter());
-        let mut first_read = true;
         // Covers the reads whose size cannot be estimated.
         let watches_reads = has_writes || self.session.has_large_reads;
         let mut largest_read = 0;
         let commands = run.steps.len();
-        let mut time_slice = YieldBudget::start();
+        let (mut time_slice, mut unchecked_bytes) = (YieldBudget::default(), 0);
         let elapsed = self.started_at.elapsed();
-        for (completed, (row, step)) in run.steps.into_iter().enumerate() {
+        for (completed, (row, step)) in run.steps.drain(..).enumerate() {
             let is_read = matches!(step, Step::Read(..));
             let reply = match step {
                 Step::Ready(value) => value,
@@ -386,14 +359,12 @@ impl Executor<'_> {
                     self.logged_read_reply(next_result(&mut written), shape)
                 }
                 Step::Read(count, shape) => {
-                    let results = &found.as_slice()[..count.min(found.len())];
-                    let is_cut = !std::mem::take(&mut first_read) && results.iter().any(hit_reply_limit);
                     // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
-                    if is_cut || !is_snapshot && may_be_torn(results) {
-                        self.session.run_commands_max = completed + 1;
-                        self.session.rewind_transaction();
+                    let results = found.as_slice().get(..count);
+                    let Some(results) = results.filter(|results| is_snapshot || !may_be_torn(results)) else {
+                        self.resume_after(completed);
                         return completed;
-                    }
+                    };
                     if BuildCost::of_results(results) != BuildCost::Light {
                         let results: Vec<_> = found.by_ref().take(count).collect();
                         // The later reads are repeated, so that their results do not wait for a slow client.
@@ -402,8 +373,7 @@ impl Executor<'_> {
                         }
                         Box::pin(self.send_heavy_read(row, results, shape, out)).await;
                         if completed + 1 < commands {
-                            self.session.run_commands_max = completed + 1;
-                            self.session.rewind_transaction();
+                            self.resume_after(completed);
                         }
                         return completed + 1;
                     }
@@ -414,15 +384,45 @@ impl Executor<'_> {
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
             };
+            let bytes = reply.bytes();
             if watches_reads && is_read {
-                largest_read = reply.bytes().max(largest_read);
+                largest_read = bytes.max(largest_read);
                 self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
             }
             self.shared.metrics.record_call(row, &reply, elapsed);
             self.send_reply(reply, completed + 1 == commands, out).await;
-            time_slice.yield_if_exhausted().await;
+            unchecked_bytes += bytes;
+            if unchecked_bytes >= RESP_YIELD_CHECK_BYTES {
+                unchecked_bytes = 0;
+                time_slice.yield_if_exhausted().await;
+            }
         }
         commands
+    }
+
+    /// Prepares for the rest of a run that has stopped early. The next run has at most one command more than `commands`.
+    /// Otherwise each run would submit the whole rest of the pipeline again, and charge it to the rate limit.
+    fn resume_after(&mut self, commands: usize) {
+        self.session.run_commands_max = commands + 1;
+        self.session.rewind_transaction();
+    }
+
+    /// Executes the reads of a run, of which the first command has `first`. If those are all, they form a snapshot.
+    async fn read_keys(&mut self, reads: &[Read], first: usize) -> Vec<Result<ReadOk>> {
+        let mut found = if first > 1 && first == reads.len() {
+            self.node.read_consistent(reads, self.deadline()).await
+        } else {
+            self.node.read_pipeline(reads, first, self.deadline()).await.results
+        };
+        self.complete_uncached(reads, &mut found);
+        if let Some(tracking) = &mut self.session.tracking {
+            for (read, found) in reads.iter().zip(&found) {
+                if let Ok(found) = found {
+                    tracking.record_version(read.key.user_key(), found.version);
+                }
+            }
+        }
+        found
     }
 
     fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {
@@ -444,26 +444,32 @@ impl Executor<'_> {
         transaction::read_reply(&self.context, replies.into_iter(), time_ms, builder)
     }
 
-    /// Submits writes. `ok_only` means that their replies are just `OK`. An asynchronous acknowledgement
-    /// carries no version, so it is used only then, and only if the client neither tracks keys nor uses
-    /// `WAIT`. `is_ordered` keeps the order across groups, too.
-    async fn write<W: Encode + Sync>(
-        &mut self,
-        writes: &[W],
-        ok_only: bool,
-        is_ordered: bool,
-    ) -> Vec<Result<WriteOk>> {
-        self.session.write_scope.include(WriteScope::Selected);
-        let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
+    /// Submits the writes of a run.
+    async fn write(&mut self, run: &mut CommandRun) -> Completed<WriteOk> {
+        // An asynchronous acknowledgement carries no version, so it is used only if the replies are just `OK`, and if the
+        // client neither tracks keys nor uses `WAIT`.
+        let allows_async_ack =
+            !run.needs_replies && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
-        let deadline = self.deadline();
-        let written = if is_ordered {
-            self.node.write_pipeline(writes, weakest, deadline).await
+        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
+        let is_ordered = run.steps.len() == 1
+            || self.session.listener_kind == ListenerKind::Standalone
+            || run.may_return_data();
+        let order = if is_ordered { Order::Pipeline } else { Order::PerGroup };
+        let written = if run.steps.len() == 1 && run.writes.len() > 1 {
+            // A command such as `DEL a b` cannot resume halfway.
+            Completed { results: self.node.write_many(&run.writes, self.deadline()).await, stop: None }
         } else {
-            self.node.write_replicated(writes, weakest, deadline).await
+            self.node.write_pipeline(&run.writes, order, weakest, self.deadline()).await
         };
         self.session.has_async_write |=
-            allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
+            allows_async_ack && written.results.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        if let Some(tracking) = &mut self.session.tracking {
+            let results = run.writes.iter().zip(&written.results);
+            tracking.record_versions(
+                results.filter_map(|(write, result)| Some((write.key(), &result.as_ref().ok()?.reply))),
+            );
+        }
         written
     }
 }

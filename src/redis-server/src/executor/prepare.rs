@@ -9,7 +9,6 @@ use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
-use quorate_util::random;
 
 use super::{Executor, PreparedCommand, Step};
 use crate::command_table::{CommandEntry, CommandKind};
@@ -21,11 +20,10 @@ use crate::session::{ListenerKind, WriteScope};
 use crate::{acl, databases, redirect, server, transaction};
 
 impl Executor<'_> {
-    /// Lets this node's cluster metadata catch up if `frame` selects a database that the node does not know yet.
+    /// Lets this node's cluster metadata catch up if a `SELECT` names a database that the node does not know yet.
     /// Outside a transaction, such a `SELECT` is always the first command of its run.
     pub(super) async fn catch_up_for_select(&mut self, frame: &Frame) {
-        if !frame[0].eq_ignore_ascii_case(b"select")
-            || self.session.queue.is_some()
+        if self.session.queue.is_some()
             || self.session.listener_kind == ListenerKind::Cluster
             || self.caller.is_err()
         {
@@ -35,7 +33,7 @@ impl Executor<'_> {
         let Ok(database) = databases::parse_select(&unlimited, &frame[1..]) else { return };
         if database >= self.context.databases {
             let (node, deadline) = (self.node, self.deadline());
-            Box::pin(node.namespaces().catch_up_to_database(database, deadline)).await;
+            node.namespaces().catch_up_to_database(database, deadline).await;
             self.context.databases = node.namespaces().databases();
         }
     }
@@ -171,8 +169,7 @@ impl Executor<'_> {
         if is_slow_to_plan(&command.spec, arguments) {
             return Ok(PreparedCommand::Steps(command));
         }
-        let context = Context { seed: random::bits64(), ..self.context };
-        let plan = databases::plan(self.node, command, &context, arguments)?;
+        let plan = databases::plan(self.node, command, &self.context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
         if is_offloaded(self.node, &command.spec, &plan) {
             return Ok(PreparedCommand::Steps(command));

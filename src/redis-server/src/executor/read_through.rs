@@ -20,9 +20,6 @@ impl Executor<'_> {
     /// # Errors
     /// The error reply for the first command, if one of its keys could not be loaded.
     pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
-        if !self.node.read_through().has_loader(self.context.namespace) || self.session.queue.is_some() {
-            return Ok(frames.len());
-        }
         let others = frames.iter().take_while(|frame| !reads_through(frame)).count();
         if others > 0 {
             return Ok(others);
@@ -51,15 +48,20 @@ impl Executor<'_> {
         }
     }
 
-    /// Returns the fetched but uncacheable values for these reads, each with its read's index.
-    pub(super) fn uncached_for(&self, reads: &[Read]) -> UncachedValues {
-        let mut values = Vec::new();
-        if !self.uncached.is_empty() {
-            for (index, read) in reads.iter().enumerate() {
-                values.extend(self.uncached.get(&read.key).map(|value| (index, value.clone())));
+    /// Fills in the values that the origin forbids caching, as the results of the reads that missed.
+    pub(super) fn complete_uncached(
+        &self,
+        reads: &[Read],
+        found: &mut [quorate_common::error::Result<ReadOk>],
+    ) {
+        if self.uncached.is_empty() {
+            return;
+        }
+        for (read, found) in reads.iter().zip(found) {
+            if let (Some(value), Ok(found)) = (self.uncached.get(&read.key), found) {
+                value.clone().complete(found);
             }
         }
-        UncachedValues(values)
     }
 
     /// Sends a tracking client invalidations for the uncached values. They are not stored, so no write would
@@ -68,20 +70,6 @@ impl Executor<'_> {
         if self.session.tracking.is_some() && !self.uncached.is_empty() {
             let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
             self.session.write_push(PushMessage::Invalidation(Some(keys)), &self.shared.broker, out);
-        }
-    }
-}
-
-/// Values that the origin forbids caching, each with the index of its read.
-pub(super) struct UncachedValues(Vec<(usize, LoadedKey)>);
-
-impl UncachedValues {
-    /// Fills in the uncacheable origin values as the results of the reads that missed.
-    pub(super) fn complete(self, found: &mut [quorate_common::error::Result<ReadOk>]) {
-        for (index, value) in self.0 {
-            if let Some(Ok(found)) = found.get_mut(index) {
-                value.complete(found);
-            }
         }
     }
 }

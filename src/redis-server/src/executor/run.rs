@@ -7,15 +7,11 @@
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
-use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{Read, WriteOk};
-use quorate_state::command::{Access, Command, Get, Growth, Txn};
-use quorate_util::outcome::Outcome;
+use quorate_node::Read;
+use quorate_state::command::{Command, Get, Txn};
 
 use super::PreparedCommand;
-use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
     RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
@@ -61,14 +57,6 @@ pub(super) struct CommandRun {
     write_bytes: usize,
     /// The estimated size of the values that logged reads and transactions return.
     read_bytes: usize,
-}
-
-/// The point from which the commands of a run are executed again.
-pub(super) struct Retry {
-    /// The index of the first step to repeat.
-    pub(super) step: usize,
-    /// Whether the leader refused the step for lack of memory or disk space, which other steps may have caused.
-    pub(super) is_out_of_space: bool,
 }
 
 impl CommandRun {
@@ -189,39 +177,21 @@ impl CommandRun {
         self.writes.iter().any(Command::may_return_data)
     }
 
-    /// Finds the first step that failed only because it was batched with others. It is never one that precedes a write
-    /// that may have taken effect, because it would then observe or overwrite that write.
-    pub(super) fn find_retry(&self, written: &[Result<WriteOk>]) -> Option<Retry> {
-        if self.steps.len() < 2 {
-            return None;
-        }
-        let may_have_written = |(command, result): (&Command, &Result<WriteOk>)| {
-            !result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied))
-                && command.uses().any(|(_, access)| access != Access::Reads)
-        };
-        let first = self.writes.iter().zip(written).rposition(may_have_written).map_or(0, |last| last + 1);
-        let (index, is_out_of_space) = (first..written.len()).find_map(|index| match &written[index] {
-            Err(Error { kind: ErrorKind::TooLarge, .. }) if index > 0 => Some((index, false)),
-            Err(Error { kind: ErrorKind::QuotaExceeded | ErrorKind::DiskFull, .. })
-                if self.writes[index].growth() != Growth::Data =>
-            {
-                Some((index, true))
-            }
-            _ => None,
-        })?;
+    /// Returns the number of keys that the first command which reads has.
+    pub(super) fn first_command_reads(&self) -> usize {
+        let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
+        self.steps.iter().find_map(count).unwrap_or(0)
+    }
+
+    /// Returns the index of the first step of the command that has the write at `index`.
+    pub(super) fn step_of_write(&self, index: usize) -> usize {
         let mut starts = self.steps.iter().enumerate().filter_map(|(at, (_, step))| match step {
             Step::Read(..) | Step::Write(..) => Some(at),
             Step::Exec(multi_at, _) => Some(*multi_at),
             Step::Ready(_) | Step::Rejected(_) | Step::Queued => None,
         });
-        Some(Retry { step: starts.nth(index)?, is_out_of_space })
+        starts.nth(index).expect("each step of a run that can stop has one write")
     }
-}
-
-/// Returns whether `next` may share a run with the data commands before it.
-pub(super) fn joins_run(next: Option<&Frame>) -> bool {
-    let entry = next.and_then(|frame| command_table::find(&frame[0]));
-    entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Data(_)) || is_multi(entry))
 }
 
 fn is_multi(entry: &CommandEntry) -> bool {
@@ -254,7 +224,7 @@ fn add<T>(
 ) {
     let items = items.into_iter();
     if all.is_empty() && items.len() > 0 {
-        all.reserve_exact(commands.max(items.len()));
+        *all = Vec::with_capacity(commands.max(items.len()));
     }
     all.extend(items);
 }
@@ -262,8 +232,9 @@ fn add<T>(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_commands::protocol::parse::Frame;
 
-    use super::*;
+    use crate::command_table;
 
     #[test]
     fn reads_that_cost_more_than_their_reply_are_not_logged() {

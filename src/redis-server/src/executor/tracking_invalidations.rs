@@ -5,37 +5,13 @@
 
 use bytes::BytesMut;
 use futures_util::future::join_all;
-use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Result;
-use quorate_node::{Read, ReadOk};
 use tokio::time::Instant;
 
-use super::Executor;
 use crate::RespShared;
 use crate::limits::TRACKING_WITHIN;
 use crate::pubsub::PushMessage;
 use crate::session::Session;
-
-impl Executor<'_> {
-    /// Returns the keys that are about to be read, if the client tracks keys.
-    pub(super) fn tracked_keys(&self, reads: &[Read]) -> Vec<Key> {
-        if self.session.tracking.is_none() {
-            return Vec::new();
-        }
-        reads.iter().map(|read| read.key.clone()).collect()
-    }
-
-    /// Records the version at which each tracked key was returned to the client.
-    pub(super) fn record_versions(&mut self, tracked: &[Key], found: &[Result<ReadOk>]) {
-        let Some(tracking) = &mut self.session.tracking else { return };
-        for (key, found) in tracked.iter().zip(found) {
-            if let Ok(found) = found {
-                tracking.record_version(key.user_key(), found.version);
-            }
-        }
-    }
-}
 
 /// Writes the invalidations for a command run whose replies start at `replies_at` in `out`.
 pub(super) async fn write_invalidations(

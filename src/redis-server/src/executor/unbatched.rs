@@ -98,11 +98,7 @@ impl Executor<'_> {
     }
 
     async fn read_consistent(&mut self, reads: Vec<Read>, builder: ReadReplyBuilder) -> Value {
-        let tracked = self.tracked_keys(&reads);
-        let uncached = self.uncached_for(&reads);
-        let mut found = self.node.read_consistent(reads, self.deadline()).await;
-        uncached.complete(&mut found);
-        self.record_versions(&tracked, &found);
+        let found = self.read_keys(&reads, reads.len()).await;
         self.build_read_reply(found, builder).await
     }
 

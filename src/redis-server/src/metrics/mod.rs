@@ -82,10 +82,6 @@ impl RespMetrics {
         }
     }
 
-    pub(crate) fn record_successes(&self, row: usize, commands: u64) {
-        self.row(Some(row)).succeeded.fetch_add(commands, Relaxed);
-    }
-
     /// Records an executed command with its reply and latency. `row` is its index in the command table.
     pub(crate) fn record_call(&self, row: Option<usize>, reply: &Value, elapsed: Duration) {
         let row = self.row(row);
@@ -123,13 +119,9 @@ impl RespMetrics {
         true
     }
 
-    /// Records the latency of a batch of `commands`. Pass `row` if they are all the same command, to add the
-    /// time to its total too.
-    pub(crate) fn record_latency(&self, commands: u64, row: Option<usize>, elapsed: Duration) {
+    /// Records the latency of a batch of `commands`.
+    pub(crate) fn record_latency(&self, commands: u64, elapsed: Duration) {
         self.latency.observe(commands, elapsed);
-        if let Some(row) = row {
-            self.row(Some(row)).total_us.fetch_add(micros(elapsed).saturating_mul(commands), Relaxed);
-        }
     }
 
     /// Rate-limits the foreign protocol warning, so that clients cannot flood the log. Returns whether it may
@@ -188,7 +180,9 @@ mod tests {
         let metrics = RespMetrics::new();
         let start = tokio::time::Instant::now();
         metrics.sample_rates(start);
-        metrics.record_successes(0, 100);
+        for _ in 0..100 {
+            metrics.record_call(Some(0), &Value::OK, Duration::ZERO);
+        }
         // The second listener samples at almost the same time as the first.
         metrics.sample_rates(start + Duration::from_millis(1));
         metrics.sample_rates(start + Duration::from_secs(2));
@@ -205,7 +199,7 @@ mod tests {
         metrics.record_call(row, &Value::OK, elapsed);
         metrics.record_call(row, &Value::err("no"), elapsed);
         metrics.record_rejection(None, &Value::err("no"));
-        metrics.record_latency(3, None, elapsed);
+        metrics.record_latency(3, elapsed);
         let text = metrics.text();
         for expected in [
             "quorate_resp_commands_total{command=\"ping\",outcome=\"ok\"} 1\n",

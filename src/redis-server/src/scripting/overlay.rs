@@ -301,7 +301,7 @@ impl Overlay {
             max_staleness,
             part: ValuePart::UnlessLarge,
         });
-        let found = self.node.read_consistent(reads.collect(), self.deadline).await;
+        let found = self.node.read_consistent(&reads.collect::<Vec<_>>(), self.deadline).await;
         self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
             let found = found.map_err(|error| match too_large {

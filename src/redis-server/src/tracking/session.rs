@@ -229,7 +229,7 @@ fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
 }
 
 /// Returns the version of the key that was read or written, if the reply has it.
-pub(crate) fn version_of(reply: &Reply) -> Option<u64> {
+fn version_of(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Written(written) => Some(written.version),
         Reply::Deleted { version, .. } => Some(*version),

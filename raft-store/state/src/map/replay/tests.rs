@@ -38,7 +38,7 @@ fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> 
             ProposalId { sender: Sender { node, incarnation: 0 }, sequence: number.saturating_sub(late_by) };
         let acknowledged_below = id.sequence.saturating_sub(pending);
         let tag = ProposalTag { id, acknowledged_below, acknowledged: vec![number.saturating_sub(3)] };
-        builder.tag(TaggedProposal { tag, commands: 0..commands.len() });
+        builder.tag(TaggedProposal::new(tag, 0..commands.len()));
     }
     builder.finish(time_ms, number)
 }

@@ -90,7 +90,11 @@ impl Session {
 impl Sessions {
     /// Applies a proposal's acknowledgements, and returns whether its commands may be applied. If so, the caller
     /// must [`store`](Self::store) their replies.
-    pub(super) fn admit(&mut self, TaggedProposal { tag, commands }: &TaggedProposal, now_ms: u64) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        TaggedProposal { tag, commands, .. }: &TaggedProposal,
+        now_ms: u64,
+    ) -> bool {
         let ProposalId { sender, sequence } = tag.id;
         let session = self.touch(sender, now_ms);
         if !session.accepts(tag) {

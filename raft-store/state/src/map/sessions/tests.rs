@@ -39,7 +39,7 @@ fn apply_at(map: &mut TtlMap, time_ms: u64, commands: &[(Option<ProposalTag>, Co
     for (position, (tag, command)) in commands.iter().enumerate() {
         builder.push(command);
         if let Some(tag) = tag.clone() {
-            builder.tag(TaggedProposal { tag, commands: position..position + 1 });
+            builder.tag(TaggedProposal::new(tag, position..position + 1));
         }
     }
     let entry = CommandBatch::from_bytes(builder.finish(time_ms, 0).as_bytes().clone()).unwrap();
@@ -203,9 +203,31 @@ fn retried_command_holds_back_the_rest_of_its_proposal_only() {
     for command in [&other, &incr(), &other, &other] {
         builder.push(command);
     }
-    builder.tag(TaggedProposal { tag: tag(0, 0, &[]).unwrap(), commands: 0..3 });
-    builder.tag(TaggedProposal { tag: tag(1, 0, &[]).unwrap(), commands: 3..4 });
+    builder.tag(TaggedProposal::new(tag(0, 0, &[]).unwrap(), 0..3));
+    builder.tag(TaggedProposal::new(tag(1, 0, &[]).unwrap(), 3..4));
     let locked = Reply::Rejected(Rejection::Locked);
     let expected = [Reply::Found(None), locked.clone(), locked, Reply::Found(None)];
     assert_eq!(map.apply(&builder.finish(1, 0)).unwrap().replies, expected);
+}
+
+#[test]
+fn retried_command_does_not_hold_back_the_other_requests_of_its_proposal() {
+    let mut map = TtlMap::owning_all();
+    let txn = Txn::new(Vec::new(), vec![incr()]);
+    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
+    apply(&mut map, None, Command::Prepare(prepare));
+    let other = Command::Get(Get::full(Key::new(0, b"other").unwrap()));
+    let mut builder = BatchBuilder::new();
+    for command in [&other, &incr(), &other, &other, &incr(), &other] {
+        builder.push(command);
+    }
+    builder.tag(TaggedProposal {
+        tag: tag(0, 0, &[]).unwrap(),
+        commands: 0..6,
+        request_starts: vec![1, 3, 4],
+    });
+    let replies = map.apply(&builder.finish(1, 0)).unwrap().replies;
+    let is_retried: Vec<bool> =
+        replies.iter().map(|reply| *reply == Reply::Rejected(Rejection::Locked)).collect();
+    assert_eq!(is_retried, [false, true, true, false, true, true]);
 }

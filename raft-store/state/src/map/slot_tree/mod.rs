@@ -232,7 +232,7 @@ impl TableBranch {
     /// none does.
     fn child_of(&self, hash: KeyHash, key: KeyRef<'_>) -> usize {
         let before = |child: &Child| child.hash < hash || child.hash == hash && child.node.first().1 <= key;
-        self.children.partition_point(before).saturating_sub(1)
+        self.children.get(1..).map_or(0, |later| later.partition_point(before))
     }
 
     /// Rebalances after a change to the child at `at`, if it exists: splits it, or merges it with a

@@ -50,7 +50,6 @@ impl Disk {
             raft: settings(50, 250, 500).into(),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(u64::MAX)),
             appends: Arc::default(),
-            group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
             changes: Arc::default(),

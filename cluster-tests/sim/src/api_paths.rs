@@ -1,21 +1,20 @@
-//! Executes simulated operations through the Redis protocol's own paths: in-place reads, unconditional `SET`s, and the
-//! reads of scripts and transactions.
+//! Executes simulated operations through the Redis protocol's own paths: pipelines, and the reads of scripts and transactions.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
-use quorate_common::trace::Protocol;
-use quorate_state::command::{Command, Get, Reply, SimpleSet};
-use quorate_state::map::{KeyRef, ValuePart};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_node::{Order, WriteOk};
+use quorate_state::command::{Command, Get, Reply};
+use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use crate::client::ApiPath;
 use crate::near_cache::NodeNearCache;
-use crate::request::{OperationResult, classify_read, classify_write, execute, is_read, key, read};
+use crate::request::{OperationResult, classify_read, classify_write, command, execute, is_read, key, read};
 
 type Operations = [(String, Input)];
 
@@ -27,41 +26,47 @@ pub(crate) async fn execute_via(
     timeout: Duration,
     (api, near): (ApiPath, NodeNearCache),
 ) -> Vec<OperationResult> {
-    let fast_results = match api {
+    let results = match api {
         ApiPath::Script => read_as_script(node, &operations, timeout).await,
         _ if operations.iter().any(|(name, _)| hash_field::split(name).is_some()) => None,
         ApiPath::Full => None,
         ApiPath::Transaction => read_in_transaction(node, &operations, timeout).await,
-        ApiPath::Resp => execute_fast_path(node, &operations, timeout).await,
+        ApiPath::Resp => Some(execute_pipeline(node, &operations, timeout).await),
         ApiPath::NearCache => near.execute(node, &operations, timeout).await,
     };
-    match fast_results {
+    match results {
         Some(results) => results,
         None => execute(node.clone(), operations, timeout).await,
     }
 }
 
-/// Executes operations through the fast paths. Returns `None` if they do not cover all of them.
-async fn execute_fast_path(
+/// Executes operations as a pipeline. They must be all reads or all writes.
+async fn execute_pipeline(
     node: &ClusterNode,
     operations: &Operations,
     timeout: Duration,
-) -> Option<Vec<OperationResult>> {
-    let reads = operations.iter().all(|(_, input)| is_read(input));
-    if reads { get(node, operations).await } else { set(node, operations, timeout).await }
+) -> Vec<OperationResult> {
+    let deadline = Instant::now() + timeout;
+    if operations.iter().all(|(_, input)| is_read(input)) {
+        let reads: Vec<_> = operations.iter().map(|(name, input)| read(name, input)).collect();
+        let found = node.read_pipeline(&reads, reads.len(), deadline).await.results;
+        return operations.iter().zip(found).map(|((name, _), found)| classify_read(name, found)).collect();
+    }
+    let writes: Vec<Command> = operations.iter().map(|(name, input)| command(name, input)).collect();
+    let written = write_pipeline(node, &writes, Order::PerGroup, deadline).await;
+    operations.iter().zip(written).map(|((_, input), written)| classify_write(input, written)).collect()
 }
 
-/// Reads, all of one consistency.
-async fn get(node: &ClusterNode, operations: &Operations) -> Option<Vec<OperationResult>> {
-    let (name, input) = operations.first()?;
-    let reads = node.confirm_reads(keys(operations), read(name, input).consistency).await?;
-    let mut seen = Vec::new();
-    node.read_in_place(&reads, Protocol::Resp, |value| {
-        let value = value.map(|value| String::from_utf8_lossy(value).into_owned());
-        seen.push(done(Output::Read(value.map(|value| Seen { value, version: None }))));
-        true
-    });
-    (seen.len() == operations.len()).then_some(seen)
+/// Returns a result for each write. Those after an early stop count as not applied, which the checkers verify.
+pub(crate) async fn write_pipeline(
+    node: &ClusterNode,
+    writes: &[Command],
+    order: Order,
+    deadline: Instant,
+) -> Vec<Result<WriteOk>> {
+    let mut results = node.write_pipeline(writes, order, ReplicationMode::SemiSync, deadline).await.results;
+    results.resize(writes.len(), Err(Error::not_applied(ErrorKind::TooLarge, "the pipeline stopped early")));
+    results
 }
 
 /// Reads the local replica and validates the result. Returns `None` if a key has changed.
@@ -93,24 +98,6 @@ async fn read_in_transaction(
         version: Some(entry.version),
     });
     Some(vec![done(Output::Read(seen))])
-}
-
-/// Sets values that never expire.
-async fn set(node: &ClusterNode, operations: &Operations, timeout: Duration) -> Option<Vec<OperationResult>> {
-    let value = |(_, input): &(String, Input)| match input {
-        Input::Set { value, ttl_ms: None } => Some(Bytes::copy_from_slice(value.as_bytes())),
-        _ => None,
-    };
-    let values: Vec<Bytes> = operations.iter().map(value).collect::<Option<_>>()?;
-    let sets: Vec<_> = keys(operations).zip(&values).map(|(key, value)| SimpleSet { key, value }).collect();
-    let written = node.write_many(&sets, Instant::now() + timeout).await;
-    Some(operations.iter().zip(written).map(|((_, input), written)| classify_write(input, written)).collect())
-}
-
-fn keys(operations: &Operations) -> impl Iterator<Item = KeyRef<'_>> + Clone {
-    operations.iter().map(|(name, _)| {
-        KeyRef::new(DEFAULT_NAMESPACE, name.as_bytes()).expect("keys of a simulation are short")
-    })
 }
 
 fn done(output: Output) -> OperationResult {

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_group::{Batch, Group, GroupQuery};
-use quorate_state::command::{AssignSlots, Command, SimpleSet};
-use quorate_state::map::{KeyRef, Lookup, SlotSet, ValuePart};
+use quorate_state::command::{AssignSlots, Command};
+use quorate_state::map::{Lookup, SlotSet, ValuePart};
 
 use super::fakes::*;
 
@@ -23,14 +22,14 @@ fn applied(group: &Group) -> u64 {
     group.status().metrics().last_applied.map_or(0, |last| last.index)
 }
 
-/// Leader balancing relies on this count, so it must include the read fast path.
+/// Leader balancing relies on this count, so it must include the reads of followers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operation_count_includes_every_path() {
     let single = SingleNode::start().await;
     let group = single.control().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
     let before = group.operations();
-    group.reads().read_in_place([KeyRef::from(&key("a"))], group.now_ms(), |_| true);
     let query = GroupQuery::Keys(vec![(key("a"), ValuePart::Full)]);
+    group.reads().read_as_follower(&query, group.now_ms()).unwrap();
     let _ = group.reads().read_stale(&query);
     super::harness::write(&single.node, super::harness::set("a", "v")).await.unwrap();
     assert_eq!(group.operations() - before, 3);
@@ -41,8 +40,8 @@ async fn sets_are_retried_until_the_group_owns_its_slots() {
     let single = SingleNode::start().await;
     let names: Vec<String> = (0..KEYS).map(|number| format!("key-{number}")).collect();
     let values: Vec<Bytes> = names.iter().map(|name| Bytes::from(format!("value of {name}"))).collect();
-    let keys = names.iter().map(|name| KeyRef::new(DEFAULT_NAMESPACE, name.as_bytes()).unwrap());
-    let sets: Vec<_> = keys.zip(&values).map(|(key, value)| SimpleSet { key, value }).collect();
+    let sets: Vec<_> =
+        names.iter().zip(&values).map(|(name, value)| super::harness::set(name, value.clone())).collect();
 
     let group = single.control().storage.replicas.get(single.node.group_of(&key("key-7")).unwrap()).unwrap();
     let slots = group.map().read().owned().1.clone();

@@ -1,4 +1,4 @@
-//! The `GET` fast path must behave like the general read path.
+//! Pipelined `GET`s, on every node and with every consistency level.
 
 use crate::support::{Cluster, Redis, request};
 

@@ -15,13 +15,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{
-    GROUP_COMMIT_LINGER_MAX, GROUP_COMMIT_PROPOSALS_MIN, GROUP_COMMIT_RETURNING_PERCENT,
+    GROUP_COMMIT_LINGER_MAX, GROUP_COMMIT_REQUESTS_MIN, GROUP_COMMIT_RETURNING_PERCENT,
     GROUP_COMMIT_WAIT_MAX, GROUP_COMMIT_YIELDS_MAX,
 };
 
 /// The group commit state of one node.
 #[derive(Debug, Default)]
-pub struct GroupCommit {
+pub(super) struct GroupCommit {
     last: Mutex<CommitRound>,
     applied: Notify,
     returned: Notify,
@@ -30,25 +30,25 @@ pub struct GroupCommit {
 #[derive(Debug, Default)]
 struct CommitRound {
     number: u64,
-    /// The number of unapplied proposals in this group commit round; `size` is its peak.
+    /// The number of unapplied requests in this group commit round; `size` is its peak.
     in_flight: usize,
     size: usize,
-    /// The number of proposals still expected from clients that got their replies in this round.
+    /// The number of requests still expected from clients that got their replies in this round.
     expected: usize,
-    /// The deadline for waiting on the round's in-flight and expected proposals.
+    /// The deadline for waiting on the round's in-flight and expected requests.
     until: Option<Instant>,
     arrivals: u64,
 }
 
-/// A log entry's membership in a group commit round. Dropping the ticket ends it.
-pub(crate) struct RoundTicket {
+/// A batch's membership in a group commit round. Dropping the ticket ends it.
+pub(super) struct RoundTicket {
     group_commit: Arc<GroupCommit>,
     number: u64,
-    proposals: usize,
+    requests: usize,
 }
 
 impl GroupCommit {
-    pub(crate) fn arrive(&self) {
+    pub(super) fn arrive(&self) {
         let mut round = self.last.lock();
         round.arrivals += 1;
         if round.expected == 1 {
@@ -57,10 +57,15 @@ impl GroupCommit {
         round.expected = round.expected.saturating_sub(1);
     }
 
-    pub(crate) async fn next(&self) {
+    /// Waits until the next round may begin.
+    pub(super) async fn next(&self) {
         self.wait_while(&self.applied, |round| round.in_flight > 0).await;
         self.wait_while(&self.returned, |round| round.expected > 0).await;
-        // One poll of the sockets wakes many tasks. Keep yielding while that brings more proposals: a larger
+    }
+
+    /// Lets the requests that are ready arrive.
+    pub(super) async fn gather(&self) {
+        // One poll of the sockets wakes many tasks. Keep yielding while that brings more requests: a larger
         // entry saves more than the yield costs.
         for _ in 0..GROUP_COMMIT_YIELDS_MAX {
             let before = self.last.lock().arrivals;
@@ -76,7 +81,7 @@ impl GroupCommit {
         let until = {
             let round = self.last.lock();
             round.until.filter(|until| {
-                round.size >= GROUP_COMMIT_PROPOSALS_MIN && condition(&round) && Instant::now() < *until
+                round.size >= GROUP_COMMIT_REQUESTS_MIN && condition(&round) && Instant::now() < *until
             })
         };
         if let Some(until) = until {
@@ -84,16 +89,16 @@ impl GroupCommit {
         }
     }
 
-    /// Adds an entry with `proposals` proposals to the current round, or starts a new round.
-    pub(crate) fn join(self: &Arc<Self>, proposals: usize) -> RoundTicket {
+    /// Adds a batch of `requests` to the current round, or starts a new round.
+    pub(super) fn join(self: &Arc<Self>, requests: usize) -> RoundTicket {
         let (mut round, now) = (self.last.lock(), Instant::now());
         if round.in_flight == 0 || round.until <= Some(now) {
             let (number, until) = (round.number + 1, Some(now + GROUP_COMMIT_WAIT_MAX));
             *round = CommitRound { number, until, arrivals: round.arrivals, ..CommitRound::default() };
         }
-        round.in_flight += proposals;
+        round.in_flight += requests;
         round.size = round.size.max(round.in_flight);
-        RoundTicket { group_commit: self.clone(), number: round.number, proposals }
+        RoundTicket { group_commit: self.clone(), number: round.number, requests }
     }
 }
 
@@ -103,7 +108,7 @@ impl Drop for RoundTicket {
         if round.number != self.number {
             return;
         }
-        round.in_flight -= self.proposals;
+        round.in_flight -= self.requests;
         if round.in_flight == 0 {
             round.expected = round.size * GROUP_COMMIT_RETURNING_PERCENT / 100;
             round.until = Some(Instant::now() + GROUP_COMMIT_LINGER_MAX);
@@ -127,7 +132,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn light_load_does_not_wait() {
         let group_commit = Arc::<GroupCommit>::default();
-        let ticket = group_commit.join(GROUP_COMMIT_PROPOSALS_MIN - 1);
+        let ticket = group_commit.join(GROUP_COMMIT_REQUESTS_MIN - 1);
         assert_eq!(waited(&group_commit).await, Duration::ZERO);
         drop(ticket);
         assert_eq!(waited(&group_commit).await, Duration::ZERO);
@@ -136,7 +141,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stuck_group_delays_others_only_once() {
         let group_commit = Arc::<GroupCommit>::default();
-        let _stuck = group_commit.join(GROUP_COMMIT_PROPOSALS_MIN);
+        let _stuck = group_commit.join(GROUP_COMMIT_REQUESTS_MIN);
         assert_eq!(waited(&group_commit).await, GROUP_COMMIT_WAIT_MAX);
         let _next = group_commit.join(1);
         assert_eq!(waited(&group_commit).await, Duration::ZERO);

@@ -1,0 +1,247 @@
+//! Joins the concurrent writes to a group into one batch (`docs/internals/life-of-a-command.md`). The batch has one
+//! proposal id, deadline and retry loop, one admission check and one message to the leader.
+//!
+//! The leader proposes all commands of a batch or none, so the batch's outcome applies to every request in it. The
+//! exception is a refusal, which may concern only one of them. Nothing was proposed in that case, so each request is sent
+//! again on its own.
+
+use std::mem::replace;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
+use quorate_base::{GroupId, task};
+use quorate_common::batching::{Batches, Execution};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::trace;
+use quorate_common::trace::{Protocol, RequestContext, RequestTimings, RequestTrace, TARGET};
+use quorate_group::Batch;
+use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
+use quorate_util::outcome::Outcome;
+use tokio::time::Instant;
+
+use super::Requests;
+use super::large_command::is_large_command;
+use super::router::unknown;
+use crate::limits::GROUP_COMMIT_BYTES_MAX;
+use crate::rpc::Forwarded;
+
+/// The open batches of writes, to all groups.
+pub(super) type WriteBatches = Batches<OpenWrites, BatchResult>;
+
+/// The requests of an open batch.
+#[derive(Debug, Default)]
+pub(super) struct OpenWrites {
+    group: GroupId,
+    class: Option<Class>,
+    requests: Vec<Batch>,
+    commands: usize,
+    bytes: usize,
+    /// The trace of the first traced request, under which the batch logs its steps.
+    trace: Option<Arc<RequestTrace>>,
+}
+
+/// Requests are joined only with those of the same class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Ordinary,
+    /// Writes that may be acknowledged before they are applied. They have no proposal id.
+    Async,
+    /// Steps conflict more often than other writes, and a batch that would wait for a key is sent again in parts.
+    TxnStep,
+    /// These never wait, and may unlock a key for which the other classes wait.
+    SettlesOutcome,
+}
+
+#[derive(Debug)]
+pub(super) struct BatchResult {
+    /// Each request takes its own replies out.
+    replies: Result<Mutex<Replies>>,
+    /// The requests, if they must be sent again on their own.
+    refused: Vec<Batch>,
+    timings: RequestTimings,
+}
+
+impl Class {
+    /// Returns `None` for a request that is sent alone.
+    fn of(request: &Batch) -> Option<Self> {
+        // The leader looks for a staged command, and for the declared size of a large value, only in the first command.
+        let is_staged = Stage::declared_bytes(&request.commands).is_some()
+            || ApplyStaged::first_of(&request.commands).is_some();
+        if is_staged || request.latch.is_some() || request.count == 0 {
+            None
+        } else if request.settles_outcome {
+            Some(Self::SettlesOutcome)
+        } else if request.is_txn_step {
+            Some(Self::TxnStep)
+        } else if request.replication == ReplicationMode::Async {
+            Some(Self::Async)
+        } else {
+            Some(Self::Ordinary)
+        }
+    }
+}
+
+impl OpenWrites {
+    fn accepts(&self, group: GroupId, class: Option<Class>, (commands, bytes): (usize, usize)) -> bool {
+        self.group == group
+            && class.is_some()
+            && self.class == class
+            && self.commands + commands <= BATCH_COMMANDS_MAX
+            && self.bytes + bytes <= BATCH_BYTES_TARGET
+    }
+
+    /// Adds a request. Returns its index, and the position of its first command.
+    fn add(&mut self, group: GroupId, class: Option<Class>, request: Batch) -> (usize, usize) {
+        let place = (self.requests.len(), self.commands);
+        (self.group, self.class) = (group, class);
+        self.commands += request.count as usize;
+        self.bytes += request.commands.len();
+        self.requests.push(request);
+        if let Some(own) = trace::current_trace() {
+            let batch = self.trace.get_or_insert(own).id();
+            tracing::debug!(target: TARGET, group, batch, "join");
+        }
+        place
+    }
+}
+
+impl Requests {
+    /// Executes commands exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only
+    /// if no leader responds before the deadline, or if they are `async`. A large command is staged first, and its
+    /// progress extends the deadline.
+    pub async fn write_group(&self, group: GroupId, request: Batch, deadline: Instant) -> Result<Replies> {
+        trace::record(|stats| stats.group = Some(group));
+        // Boxing keeps the state of the rare cases out of the future of every write.
+        let replies = if is_large_command(group, &request) {
+            Box::pin(self.write_large(group, request, deadline)).await?
+        } else {
+            let (class, count) = (Class::of(&request), request.count as usize);
+            let size = (count, request.commands.len());
+            let ((index, first), completion, execution) = self.write_batches.join(
+                deadline,
+                |open| open.accepts(group, class, size),
+                |open| open.add(group, class, request),
+            );
+            self.group_commit.arrive();
+            if let Some(execution) = execution
+                && let Some(requests) = self.this.upgrade()
+            {
+                task::spawn(requests.execute_batch(execution));
+            }
+            let result = completion.wait().await;
+            let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
+            trace::record(|stats| stats.timings.include(&result.timings));
+            match (result.refused.get(index), &result.replies) {
+                (Some(request), _) => Box::pin(self.write_entry(group, request.clone(), deadline)).await?,
+                (None, Ok(replies)) => take_replies(&mut replies.lock(), first, count),
+                (None, Err(error)) => return Err(error.clone()),
+            }
+        };
+        replies
+            .decompressed()
+            .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
+    }
+
+    async fn execute_batch(self: Arc<Self>, mut execution: Execution<OpenWrites, BatchResult>) {
+        let opened_at = Instant::now();
+        let (group, is_urgent) =
+            execution.inspect(|open| (open.group, is_urgent(&open.requests[0], open.bytes)));
+        // A remote leader holds the batch for its own group commit.
+        if !is_urgent && self.storage.replicas.get(group).is_some_and(|replica| replica.leads()) {
+            self.group_commit.next().await;
+        }
+        self.group_commit.gather().await;
+        let (OpenWrites { mut requests, trace, .. }, deadline) = execution.close();
+        let open_for = opened_at.elapsed();
+        let context = RequestContext::new(Protocol::Resp, trace, false);
+        let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
+        let (replies, mut stats, _) = trace::with_context(context, written).await;
+        stats.timings.queued += open_for;
+        let is_refused = replies.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied));
+        if !is_refused || requests.len() == 1 {
+            requests = Vec::new();
+        }
+        execution.complete(BatchResult {
+            replies: replies.map(Mutex::new),
+            refused: requests,
+            timings: stats.timings,
+        });
+    }
+
+    /// Proposes a batch that another node has sent, in this node's next group commit.
+    pub(crate) async fn serve_write(
+        &self,
+        group: GroupId,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Forwarded<Replies> {
+        self.group_commit.arrive();
+        if !is_urgent(&batch, batch.commands.len()) {
+            self.group_commit.next().await;
+            self.group_commit.gather().await;
+        }
+        self.propose_local(group, batch, 1, deadline).await
+    }
+}
+
+/// Returns whether a batch skips the wait for a group commit: it may be acknowledged at once, or justifies an entry of
+/// its own.
+fn is_urgent(batch: &Batch, bytes: usize) -> bool {
+    batch.replication == ReplicationMode::Async || bytes >= GROUP_COMMIT_BYTES_MAX
+}
+
+fn take_replies(all: &mut Replies, first: usize, count: usize) -> Replies {
+    let own = all.replies.iter_mut().skip(first).take(count);
+    Replies { time_ms: all.time_ms, replies: own.map(|reply| replace(reply, Reply::Done)).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::slice;
+
+    use bytes::Bytes;
+    use quorate_base::key::Key;
+    use quorate_state::command::{Command, Condition, Delete, Finish, Prepare, Txn, TxnId};
+
+    use super::*;
+
+    fn are_joined(first: (GroupId, Batch), (group, second): (GroupId, Batch)) -> bool {
+        let mut open = OpenWrites::default();
+        open.add(first.0, Class::of(&first.1), first.1);
+        open.accepts(group, Class::of(&second), (second.count as usize, second.commands.len()))
+    }
+
+    #[test]
+    fn only_requests_of_one_group_and_class_are_joined() {
+        let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
+        let txn = Txn::new(Vec::new(), vec![plain.clone()]);
+        let prepare = Prepare { id: TxnId(2), coordinator: 2, in_order: true, is_pipeline: false, txn };
+        let finish = Command::Finish(Finish { id: TxnId(1), commits: true });
+        let plain = Batch::new(slice::from_ref(&plain));
+        let classes = [
+            plain.clone(),
+            plain.clone().with_replication(ReplicationMode::Async),
+            Batch::new(&[Command::Prepare(prepare)]),
+            Batch::new(&[finish]),
+        ];
+        for first in &classes {
+            for second in &classes {
+                assert_eq!(are_joined((1, first.clone()), (1, second.clone())), first == second);
+                assert!(!are_joined((1, first.clone()), (2, second.clone())));
+            }
+        }
+        let latched = plain.with_latch(Some(7));
+        assert!(!are_joined((1, latched.clone()), (1, latched)));
+    }
+
+    #[test]
+    fn batch_is_limited_in_commands_and_bytes() {
+        let request = |count: usize, bytes| (1, Batch::encoded(Bytes::from(vec![0; bytes]), count));
+        assert!(are_joined(request(BATCH_COMMANDS_MAX - 1, 1), request(1, 1)));
+        assert!(!are_joined(request(BATCH_COMMANDS_MAX, 1), request(1, 1)));
+        assert!(are_joined(request(1, BATCH_BYTES_TARGET - 1), request(1, 1)));
+        assert!(!are_joined(request(1, BATCH_BYTES_TARGET), request(1, 1)));
+    }
+}
