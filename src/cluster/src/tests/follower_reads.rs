@@ -67,6 +67,28 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     assert_value(follower, &locked, Some(if decided == "new" { "new" } else { "old" })).await;
 }
 
+/// The transaction is acknowledged after its decision, and nothing tells the participant here. So `WATCH` finds it
+/// undecided, as it can when it follows the transaction in a pipeline (seed 340665190 of the differential test).
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
+    let cluster = TestCluster::start().await;
+    let node = follower_of(&cluster, 1).await;
+    let (written, other) = (name_in(node, 1), name_in(node, 3));
+    let start_ms = write(node, set(&other, "old")).await.unwrap().time_ms;
+    let txn = |name: &str| Txn::new(Vec::new(), vec![set(name, "new")]);
+    let id = TxnId(1);
+    let prepare = Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn: txn(&written) };
+    let decide = Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) };
+    for (group, step) in [(1, Command::Prepare(prepare)), (3, Command::Decide(decide))] {
+        node.control.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+    }
+    let missing = key(&format!("{{{written}}}missing"));
+    let watch = Read::new(missing.clone(), Consistency::Linearizable, ValuePart::Metadata);
+    let unchanged = node.read(watch, within(LONG)).await.unwrap().unchanged();
+    read(node, &written, Consistency::Linearizable).await.unwrap();
+    assert!(node.are_unchanged(&[(missing, unchanged)], within(LONG)).await.unwrap());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn reads_follow_a_migrated_slot_on_every_node() {
     let cluster = TestCluster::start().await;

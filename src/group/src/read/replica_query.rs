@@ -3,7 +3,7 @@
 //! Each result is a consistent view of the map; two results are not consistent with each other.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -272,8 +272,20 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
         return None;
     }
     let since = |key: &Key| map.view().undecided_since(key, now_ms);
+    // `WATCH` reads metadata. A commit makes the missing keys of its slots count as changed, so such a read waits for
+    // the earlier transactions there, which may have been acknowledged already. Each slot is examined only once.
+    let mut slots = BTreeSet::new();
+    let mut since_for_watch = |key: &Key, part: &ValuePart| {
+        let is_needed = matches!(part, ValuePart::Metadata)
+            && !map.meets(key, Condition::Present)
+            && slots.insert(key.slot());
+        is_needed.then(|| map.txns().undecided_since_in(key.slot()))?.filter(|&since_ms| since_ms <= now_ms)
+    };
     match query {
-        GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
+        GroupQuery::Keys(keys) => keys
+            .iter()
+            .filter_map(|(key, part)| since_for_watch(key.borrow(), part).or_else(|| since(key.borrow())))
+            .min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
         GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),

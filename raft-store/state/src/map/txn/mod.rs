@@ -551,6 +551,13 @@ impl Transactions {
         self.prepared().filter(|txn| txn.hides_keys()).map(|txn| txn.since_ms).min()
     }
 
+    /// Like [`Self::undecided_since_any`], for the writes to one slot.
+    pub fn undecided_since_in(&self, slot: Slot) -> Option<u64> {
+        let buckets = self.shared.as_ref()?.locks.range((slot, 0)..=(slot, KeyHash::MAX));
+        let holders = buckets.flat_map(|(_, bucket)| bucket).flat_map(|(_, holders)| holders);
+        holders.filter(|holder| holder.lock.is_hidden).map(|holder| holder.lock.since_ms).min()
+    }
+
     /// Returns the version at which a cross-group transaction last committed here. After a restore, it is at
     /// least the map's version at that time.
     pub fn last_commit(&self) -> u64 {
