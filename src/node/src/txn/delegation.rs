@@ -7,13 +7,10 @@ use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
-use quorate_group::{Batch, LatchId};
-use quorate_state::command::{Command, Delegated, ProposalTag, Rejection, Replies, Reply, Txn};
+use quorate_state::command::{Command, ProposalTag, Replies, Reply, Txn};
 use tokio::time::Instant;
 
-use super::{Attempt, GroupReplies, Locking};
-use crate::routing::Requests;
+use super::CommitOptions;
 use crate::routing::proposal::PendingProposal;
 use crate::{Latches, Node, WriteOk};
 
@@ -77,42 +74,9 @@ impl Node {
         let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
         requests.check_rate_limits(namespace.into_iter())?;
         let latch = latches.as_ref().map(|latches| latches.id);
-        let result = requests.commit_delegated(&txn, delegation, latch, deadline).await;
+        let options = CommitOptions { latch, pipeline: None, delegation: Some(delegation) };
+        let result = requests.commit_as(&txn, options, deadline).await;
         requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
         result
-    }
-}
-
-impl Requests {
-    async fn commit_delegated(
-        &self,
-        txn: &Txn,
-        Delegation { group, results }: Delegation,
-        latch: Option<LatchId>,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        let mut shares = self.shares(txn)?;
-        let own = shares.remove(&group).unwrap_or_default();
-        if shares.is_empty() {
-            let command =
-                Command::Delegated(Delegated { results, commit: Box::new(Command::Txn(own.txn())) });
-            let modes = self.metadata().and_then(|metadata| {
-                command.keys().map(|key| metadata.replication_of(key.namespace())).min()
-            });
-            let replication = modes.unwrap_or_default().min(ReplicationMode::SemiSync);
-            let batch = Batch::new(&[command]).with_latch(latch).with_replication(replication);
-            let Replies { time_ms, mut replies } = self.write_group(group, batch, deadline).await?;
-            return Ok(WriteOk { group, time_ms, reply: replies.pop().unwrap_or(Reply::Done) });
-        }
-        // The senders' group must decide, so that it stores the results at the commit point. It need not be the highest
-        // group, so waiting for a lock could deadlock.
-        let locking = Locking { in_order: false, latch, pipeline: None };
-        let decider = (group, |_: &GroupReplies| Ok(own));
-        let rejection = match self.attempt(shares, decider, results, locking, &mut None, deadline).await {
-            Attempt::Finished(result) => return result,
-            Attempt::Retry => Rejection::Locked,
-            Attempt::Moving(_) => Rejection::NotOwner,
-        };
-        Ok(WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) })
     }
 }

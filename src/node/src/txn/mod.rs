@@ -18,11 +18,13 @@ pub mod resolver;
 pub(crate) mod staged_writes;
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
+use delegation::Delegation;
 use futures_util::future::join_all;
-use pipeline::PipelineSteps;
+use pipeline::{PipelineSteps, needs_no_budget};
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_base::{GroupId, mutant};
@@ -97,6 +99,17 @@ struct Locking<'a> {
     latch: Option<LatchId>,
     /// Set if the transaction consists of pipelined commands.
     pipeline: Option<&'a PipelineSteps>,
+}
+
+/// What a user of the commit driver asks for besides atomicity.
+#[derive(Debug, Default)]
+struct CommitOptions<'a> {
+    /// The latches that the transaction holds. With latches, no step waits.
+    latch: Option<LatchId>,
+    /// Set if the transaction consists of pipelined commands.
+    pipeline: Option<&'a PipelineSteps>,
+    /// The results to store for other nodes. Their group decides, so that it stores them at the commit point.
+    delegation: Option<Delegation>,
 }
 
 /// Each group's replies to its share, with its group time.
@@ -188,7 +201,7 @@ impl Requests {
 
     /// Executes a transaction, in a single log entry if all its keys are in one group.
     pub(crate) async fn commit(&self, txn: &Txn, deadline: Instant) -> Result<WriteOk> {
-        self.commit_as(txn, None, deadline).await
+        self.commit_as(txn, CommitOptions::default(), deadline).await
     }
 
     /// Commits a transaction and releases its latches. Rejects it as locked if another transaction holds one of its keys.
@@ -199,7 +212,9 @@ impl Requests {
         deadline: Instant,
     ) -> Result<WriteOk> {
         if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) {
-            let result = self.commit_as(txn, Some(latches.id), deadline).await;
+            let result = self
+                .commit_as(txn, CommitOptions { latch: Some(latches.id), ..Default::default() }, deadline)
+                .await;
             if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
                 return result;
             }
@@ -208,40 +223,84 @@ impl Requests {
         self.write_one(Command::Txn(txn.clone()), deadline).await
     }
 
-    async fn commit_as(&self, txn: &Txn, latch: Option<LatchId>, deadline: Instant) -> Result<WriteOk> {
+    /// The commit driver: commits a transaction in one entry or in two phases, and retries it after conflicts and slot
+    /// migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
+    async fn commit_as(&self, txn: &Txn, options: CommitOptions<'_>, deadline: Instant) -> Result<WriteOk> {
+        let CommitOptions { latch, pipeline, delegation } = options;
+        let retry_until = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
+        let is_delegated = delegation.is_some();
+        let (delegator, mut delegated) = delegation.map(|own| (own.group, own.results)).unzip();
         let (mut in_order, mut reached) = (false, None);
         loop {
             let mut shares = self.shares(txn)?;
-            let last = shares.pop_last().filter(|_| latch.is_some() || !shares.is_empty());
-            let Some((decider, last)) = last else {
+            let is_plain_write = shares.len() == 1 && latch.is_none() && pipeline.is_none();
+            let Some(decider) = delegator.or(shares.keys().next_back().copied().filter(|_| !is_plain_write))
+            else {
                 return self.write_one(Command::Txn(txn.clone()), deadline).await;
             };
-            let attempt = if shares.is_empty() {
-                match self.apply_step(decider, Command::Txn(last.txn()), latch, deadline).await {
-                    Ok(Replies { time_ms, replies }) => {
-                        return Ok(WriteOk { group: decider, time_ms, reply: Reply::Many(replies) });
-                    }
-                    Err((attempt, _)) => attempt,
-                }
+            let mut last = shares.remove(&decider).unwrap_or_default();
+            // A decision cannot be undone, so the decider of a pipeline prepares too if its commands could exceed their
+            // budget. It also does if it would otherwise wait for keys beyond `prepare_by`.
+            if pipeline.is_some()
+                && (!last.commands.iter().all(needs_no_budget) || in_order && retry_until < deadline)
+            {
+                shares.insert(decider, take(&mut last));
+            }
+            let delegated = delegated.take().unwrap_or_default();
+            let attempt = if shares.is_empty() && pipeline.is_none() {
+                self.commit_in_group(decider, last.txn(), delegated, latch, deadline).await
             } else {
                 let last = (decider, |_: &GroupReplies| Ok(last));
-                let locking = Locking { in_order, latch, pipeline: None };
-                self.attempt(shares, last, Vec::new(), locking, &mut reached, deadline).await
+                self.attempt(
+                    shares,
+                    last,
+                    delegated,
+                    Locking { in_order, latch, pipeline },
+                    &mut reached,
+                    deadline,
+                )
+                .await
             };
+            let rejected =
+                |rejection| Ok(WriteOk { group: decider, time_ms: 0, reply: Reply::Rejected(rejection) });
             match attempt {
                 Attempt::Finished(result) => return result,
-                Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
+                // The senders' group need not be the highest one, so waiting for a lock could deadlock.
+                Attempt::Retry if is_delegated => return rejected(Rejection::Locked),
+                Attempt::Moving(_) if is_delegated => return rejected(Rejection::NotOwner),
+                Attempt::Retry if Instant::now() >= retry_until => return Err(contention_timeout()),
                 // A staged value does not migrate with its slot, and only the caller can stage it again.
                 Attempt::Retry if in_order && (latch.is_some() || has_staged_value(txn)) => {
-                    return Ok(WriteOk {
-                        group: decider,
-                        time_ms: 0,
-                        reply: Reply::Rejected(Rejection::Locked),
-                    });
+                    return rejected(Rejection::Locked);
                 }
                 Attempt::Retry => in_order = true,
-                Attempt::Moving(group) => self.await_move(group, deadline).await?,
+                Attempt::Moving(group) => self.await_move(group, retry_until).await?,
             }
+        }
+    }
+
+    /// Commits a transaction of one group in a single log entry.
+    async fn commit_in_group(
+        &self,
+        group: GroupId,
+        txn: Txn,
+        delegated: Vec<(ProposalTag, Bytes)>,
+        latch: Option<LatchId>,
+        deadline: Instant,
+    ) -> Attempt {
+        let command = with_results(Command::Txn(txn), delegated);
+        let modes = self
+            .metadata
+            .with(|metadata| command.keys().map(|key| metadata.replication_of(key.namespace())).min());
+        let replication = modes.flatten().unwrap_or_default().min(ReplicationMode::SemiSync);
+        let batch = Batch::new(&[command]).with_latch(latch).with_replication(replication);
+        match self.write_group(group, batch, deadline).await {
+            Ok(Replies { time_ms, mut replies }) => match replies.pop().unwrap_or(Reply::Done) {
+                Reply::Rejected(Rejection::Locked) => Attempt::Retry,
+                Reply::Rejected(Rejection::NotOwner) => Attempt::Moving(group),
+                reply => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
+            },
+            Err(error) => Attempt::Finished(Err(error)),
         }
     }
 
@@ -327,11 +386,8 @@ impl Requests {
         let deadline = if has_large_participant { after_progress(deadline) } else { deadline };
         let Locking { in_order, latch, .. } = locking;
         let participants = shares.keys().copied().collect();
-        let mut decide =
-            Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
-        if !delegated.is_empty() {
-            decide = Command::Delegated(Delegated { results: delegated, commit: Box::new(decide) });
-        }
+        let decide = Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() };
+        let decide = with_results(Command::Decide(decide), delegated);
         // The commit point. Until this entry is applied, the participants only have write intents, so
         // aborting is safe.
         match self.apply_step(decider, decide, latch, deadline).await {
@@ -495,10 +551,10 @@ impl Requests {
             }
             should_latch = true;
             let is_branch = scratch_reply.is_none();
-            let latch = latches.as_ref().map(|latches| latches.id);
-            let result = self
-                .commit_as(&Txn { is_measured: !is_branch, ..Txn::new(watched, commands) }, latch, deadline)
-                .await?;
+            let options =
+                CommitOptions { latch: latches.as_ref().map(|latches| latches.id), ..Default::default() };
+            let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
+            let result = self.commit_as(&txn, options, deadline).await?;
             let reply = match result.reply {
                 Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked)
                     if Instant::now() < deadline =>
@@ -563,6 +619,15 @@ impl Requests {
             scratch.add(&key, found.entry, found.time_ms);
         }
         Ok((scratch, watched))
+    }
+}
+
+/// Makes a commit store the results of other nodes' proposals, if there are any.
+fn with_results(commit: Command, results: Vec<(ProposalTag, Bytes)>) -> Command {
+    if results.is_empty() {
+        commit
+    } else {
+        Command::Delegated(Delegated { results, commit: Box::new(commit) })
     }
 }
 

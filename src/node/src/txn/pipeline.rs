@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Attempt, GroupReplies, GroupShare, Locking, contention_timeout};
+use super::CommitOptions;
 use crate::WriteOk;
 use crate::deadline::left;
 use crate::limits::{
@@ -175,28 +175,8 @@ impl Requests {
         }
     }
 
-    /// Runs two-phase commit until it succeeds, or until `steps.prepare_by`.
     async fn commit_pipelined(&self, txn: &Txn, steps: &PipelineSteps, deadline: Instant) -> Result<WriteOk> {
-        let (mut in_order, mut reached) = (false, None);
-        loop {
-            let mut shares = self.shares(txn)?;
-            let Some((decider, mut last)) = shares.pop_last() else {
-                return Err(Error::not_applied(ErrorKind::Internal, "internal error: the segment is empty"));
-            };
-            // A decision cannot be undone, so the decider prepares too if its commands could exceed their budget. It also
-            // does if it would otherwise wait for keys beyond `prepare_by`.
-            if !last.commands.iter().all(needs_no_budget) || (in_order && steps.prepare_by < deadline) {
-                shares.insert(decider, take(&mut last));
-            }
-            let decision = (decider, |_: &GroupReplies| Ok::<GroupShare, WriteOk>(last));
-            let locking = Locking { in_order, latch: None, pipeline: Some(steps) };
-            match self.attempt(shares, decision, Vec::new(), locking, &mut reached, deadline).await {
-                Attempt::Finished(result) => return result,
-                Attempt::Retry if Instant::now() >= steps.prepare_by => return Err(contention_timeout()),
-                Attempt::Retry => in_order = true,
-                Attempt::Moving(group) => self.await_move(group, steps.prepare_by).await?,
-            }
-        }
+        self.commit_as(txn, CommitOptions { pipeline: Some(steps), ..Default::default() }, deadline).await
     }
 }
 
@@ -226,7 +206,7 @@ fn dispatch_separately(segments: Vec<QueuedSegment>, commands: Vec<Command>, rou
 }
 
 /// Returns whether a command neither returns nor generates stored data.
-fn needs_no_budget(command: &Command) -> bool {
+pub(super) fn needs_no_budget(command: &Command) -> bool {
     matches!(
         command,
         Command::Set(_)
