@@ -1,5 +1,8 @@
 //! Stored keys: a two-byte namespace ID followed by the user's key.
 
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
+
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -38,71 +41,128 @@ pub enum KeyError {
     Malformed,
 }
 
+/// The longest stored key that needs no allocation. With its length and its slot, it is as large as a longer one.
+const INLINE_BYTES_MAX: usize = 36;
+
 /// A namespace and a user key, ordered by namespace first.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key {
-    stored: Bytes,
-    /// Every layer of a request needs the slot, so it is computed only once.
-    slot: Slot,
+#[derive(Clone)]
+pub struct Key(Stored);
+
+/// Every layer of a request needs the slot, so it is computed only once.
+#[derive(Clone)]
+enum Stored {
+    Inline { slot: Slot, len: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Shared { slot: Slot, bytes: Bytes },
 }
 
 impl Key {
-    /// Validates a user key and copies it into an allocation of exactly the required size.
+    /// Validates a user key and copies it. A long one gets an allocation of exactly the required size.
+    #[inline]
     pub fn new(namespace: NamespaceId, user_key: &[u8]) -> Result<Self, KeyError> {
         check_user_key(user_key)?;
-        let mut bytes = Vec::with_capacity(NAMESPACE_BYTES + user_key.len());
-        bytes.extend_from_slice(&namespace.to_be_bytes());
-        bytes.extend_from_slice(user_key);
-        Ok(Self { stored: bytes.into(), slot: slot_of(user_key) })
+        Ok(Self::copy_of(namespace, user_key, slot_of(user_key), |parts| parts.concat().into()))
     }
 
-    /// Reads the bytes that [`Key::as_bytes`] returned. The key shares their buffer.
+    /// Copies a valid user key that is in `slot`. If it is long, `concatenate` provides its memory.
+    #[inline]
+    pub fn copy_of(
+        namespace: NamespaceId,
+        user_key: &[u8],
+        slot: Slot,
+        concatenate: impl FnOnce([&[u8]; 2]) -> Bytes,
+    ) -> Self {
+        debug_assert_eq!(slot, slot_of(user_key));
+        let len = NAMESPACE_BYTES + user_key.len();
+        if len > INLINE_BYTES_MAX {
+            return Self(Stored::Shared { slot, bytes: concatenate([&namespace.to_be_bytes(), user_key]) });
+        }
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        bytes[..NAMESPACE_BYTES].copy_from_slice(&namespace.to_be_bytes());
+        bytes[NAMESPACE_BYTES..len].copy_from_slice(user_key);
+        Self(Stored::Inline { slot, len: len as u8, bytes })
+    }
+
+    /// Reads the bytes that [`Key::as_bytes`] returned. A long key shares their buffer.
+    #[inline]
     pub fn from_stored(bytes: Bytes) -> Result<Self, KeyError> {
-        let user_key = bytes.get(NAMESPACE_BYTES..).ok_or(KeyError::Malformed)?;
+        let (namespace, user_key) = bytes.split_first_chunk().ok_or(KeyError::Malformed)?;
         check_user_key(user_key)?;
-        Ok(Self { slot: slot_of(user_key), stored: bytes })
+        Ok(Self::copy_of(NamespaceId::from_be_bytes(*namespace), user_key, slot_of(user_key), |_| {
+            bytes.clone()
+        }))
     }
 
     /// Returns the internal key that stores this key's fill lease. Both are in the same slot.
     pub fn fill_lease(&self) -> Self {
-        let namespace = self.namespace() | FILL_LEASES;
-        Self { stored: [&namespace.to_be_bytes(), self.user_key()].concat().into(), slot: self.slot }
+        Self::copy_of(self.namespace() | FILL_LEASES, self.user_key(), self.slot(), |parts| {
+            parts.concat().into()
+        })
     }
 
     /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
     /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that its usage is known.
     pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
-        let namespace = owner | IDEMPOTENCY_RECORDS;
-        let stored = [&namespace.to_be_bytes()[..], b"{", &tag_of(self.slot), b"}", request].concat();
-        Self { slot: slot_of(&stored[NAMESPACE_BYTES..]), stored: stored.into() }
+        let user_key = [&b"{"[..], &tag_of(self.slot()), b"}", request].concat();
+        Self::copy_of(owner | IDEMPOTENCY_RECORDS, &user_key, self.slot(), |parts| parts.concat().into())
     }
 
     /// Returns the stored form: the namespace ID followed by the user key.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.stored
+        match &self.0 {
+            Stored::Inline { len, bytes, .. } => &bytes[..usize::from(*len)],
+            Stored::Shared { bytes, .. } => bytes,
+        }
     }
 
     /// Returns the namespace.
     #[inline]
     pub fn namespace(&self) -> NamespaceId {
-        NamespaceId::from_be_bytes([self.stored[0], self.stored[1]])
+        NamespaceId::from_be_bytes([self.as_bytes()[0], self.as_bytes()[1]])
     }
 
     /// Returns the user key, without the namespace ID.
     #[inline]
     pub fn user_key(&self) -> &[u8] {
-        &self.stored[NAMESPACE_BYTES..]
+        &self.as_bytes()[NAMESPACE_BYTES..]
     }
 
     /// Returns the hash slot. It depends only on the user key, so it is the same in every namespace.
+    #[inline]
     pub fn slot(&self) -> Slot {
-        self.slot
+        let (Stored::Inline { slot, .. } | Stored::Shared { slot, .. }) = self.0;
+        slot
     }
 
-    /// Returns the same key in an allocation of its own, so that it keeps no larger buffer alive.
+    /// Returns the same key in memory of its own, so that it keeps no larger buffer alive.
     pub fn detached(&self) -> Self {
-        Self { stored: Bytes::copy_from_slice(&self.stored), slot: self.slot }
+        Self::copy_of(self.namespace(), self.user_key(), self.slot(), |parts| parts.concat().into())
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_bytes().cmp(other.as_bytes())
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_bytes().hash(state);
     }
 }
 
@@ -113,7 +173,7 @@ pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
 
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.stored)
+        serializer.serialize_bytes(self.as_bytes())
     }
 }
 

@@ -7,7 +7,7 @@
 //! Here each additional 32-bit collision costs about 2³² attempts.
 
 use bytes::BytesMut;
-use quorate_base::key::{Key, KeyError, NamespaceId, check_user_key};
+use quorate_base::key::{Key, NamespaceId};
 use quorate_base::slot::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
 
@@ -24,15 +24,6 @@ pub struct KeyRef<'a> {
 impl<'a> KeyRef<'a> {
     /// A key that comes before all other keys with the same hash.
     pub(crate) const FIRST: Self = Self { namespace: 0, user_key: &[] };
-
-    /// Validates a key's bytes and borrows them.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Key::new`].
-    pub fn new(namespace: NamespaceId, user_key: &'a [u8]) -> Result<Self, KeyError> {
-        check_user_key(user_key)?;
-        Ok(Self { namespace, user_key })
-    }
 
     /// Wraps a field or member name of a collection for hashing. Unlike a key, it may have any length.
     pub(crate) fn of_name(name: &'a [u8]) -> Self {
@@ -58,11 +49,12 @@ impl<'a> KeyRef<'a> {
         Key::new(self.namespace, self.user_key).expect("a stored key has a valid length")
     }
 
-    /// Copies the key into `buffer`, which many keys share. The buffer must be empty.
-    pub(crate) fn to_key_in(self, buffer: &mut BytesMut) -> Key {
-        buffer.extend_from_slice(&self.namespace.to_be_bytes());
-        buffer.extend_from_slice(self.user_key);
-        Key::from_stored(buffer.split().freeze()).expect("a stored key has a valid length")
+    /// Copies the key, which is in `slot`. A long one is stored in `buffer`, which many keys share and which must be empty.
+    pub(crate) fn to_key_in(self, slot: Slot, buffer: &mut BytesMut) -> Key {
+        Key::copy_of(self.namespace, self.user_key, slot, |parts| {
+            parts.iter().for_each(|part| buffer.extend_from_slice(part));
+            buffer.split().freeze()
+        })
     }
 }
 
@@ -75,6 +67,7 @@ pub(crate) struct KeyLocation<'a> {
 }
 
 impl<'a> KeyLocation<'a> {
+    #[inline]
     pub(crate) fn of(key: &'a Key) -> Self {
         Self { slot: key.slot(), hash: hash_of(key.into()), key: key.into() }
     }

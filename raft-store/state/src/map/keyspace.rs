@@ -527,7 +527,7 @@ impl Keyspace {
         make_kind: impl FnOnce(Key) -> ChangeKind,
     ) {
         if self.change_feed.is_enabled() && self.owns(at.slot) {
-            let kind = make_kind(self.change_feed.copy_key(at.key));
+            let kind = make_kind(self.change_feed.copy_key(at));
             self.change_feed.record(version, self.header.time_ms, kind);
         }
     }

@@ -58,7 +58,8 @@ struct IncomingSlots {
 impl CopiedKey {
     /// Copies a record. The key and a small value are allocated from `buffer`.
     pub(crate) fn of(found: &FoundRecord<'_>, buffer: &mut BytesMut) -> Self {
-        let (key, is_lock) = (found.record.key.to_key_in(buffer), found.record.stamp.is_lock);
+        let (key, is_lock) =
+            (found.record.key.to_key_in(found.record.key.slot(), buffer), found.record.stamp.is_lock);
         Self { key, entry: Some(found.to_entry_in(buffer)), is_lock }
     }
 

@@ -9,9 +9,10 @@ pub(super) mod keyspace_events;
 use bytes::BytesMut;
 use quorate_base::GroupId;
 use quorate_base::key::{Key, NAMESPACE_BYTES, NamespaceId};
+use quorate_base::limits::BATCH_COMMANDS_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyRef, SlotSet};
+use super::{KeyLocation, SlotSet};
 use crate::command::Invalidation;
 
 /// The size of a buffer that the keys of several changes share.
@@ -37,7 +38,9 @@ impl ChangeFeed {
 
     /// Returns the changes recorded since the last call.
     pub fn take(&mut self) -> Vec<ChangeRecord> {
-        std::mem::take(&mut self.changes)
+        // The next entry probably has as many.
+        let next = Vec::with_capacity(self.changes.len().min(BATCH_COMMANDS_MAX));
+        std::mem::replace(&mut self.changes, next)
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -50,11 +53,11 @@ impl ChangeFeed {
         }
     }
 
-    pub(super) fn copy_key(&mut self, key: KeyRef<'_>) -> Key {
+    pub(super) fn copy_key(&mut self, KeyLocation { key, slot, .. }: KeyLocation<'_>) -> Key {
         if self.buffer.capacity() < NAMESPACE_BYTES + key.user_key().len() {
             self.buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         }
-        key.to_key_in(&mut self.buffer)
+        key.to_key_in(slot, &mut self.buffer)
     }
 }
 
