@@ -112,12 +112,11 @@ macro_rules! commands {
             }
 
             /// Returns the command's own keys and how it accesses each, excluding those of nested commands.
+            #[inline]
             pub fn own_keys(&self) -> impl Iterator<Item = (&Key, Access)> {
-                let keys = match self {
-                    $(Self::$kind(c) => CommandKind::keys(c),)*
-                };
-                let sources = self.sources().iter().map(|key| (key, Access::Reads));
-                keys.into_iter().flatten().chain(sources).chain(self.stream_keys())
+                let ([first, second], sources) = self.keys_and_sources();
+                let sources = sources.iter().map(|key| (key, Access::Reads));
+                first.into_iter().chain(second).chain(sources).chain(self.stream_keys())
             }
 
             /// Returns whether the command may be part of a transaction.
@@ -127,9 +126,9 @@ macro_rules! commands {
                 }
             }
 
-            fn sources(&self) -> &[Key] {
+            fn keys_and_sources(&self) -> ([Option<(&Key, Access)>; 2], &[Key]) {
                 match self {
-                    $(Self::$kind(c) => CommandKind::sources(c),)*
+                    $(Self::$kind(c) => (CommandKind::keys(c), CommandKind::sources(c)),)*
                 }
             }
 
@@ -206,6 +205,7 @@ impl Command {
     }
 
     /// Returns the conditions that the command checks before it does anything, each with its key.
+    #[inline]
     pub fn compared(&self) -> &[(Key, Condition)] {
         match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
@@ -217,6 +217,7 @@ impl Command {
     }
 
     /// Returns the nested commands, from all branches.
+    #[inline]
     pub fn nested(&self) -> impl Iterator<Item = &Self> + Clone {
         let (first, second): (&[Self], &[Self]) = match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
@@ -237,8 +238,26 @@ impl Command {
 
     /// Returns the slot of the command's keys, or `None` if they are in several slots or there are none.
     pub fn only_slot(&self) -> Option<Slot> {
-        let mut slots = self.keys().map(Key::slot);
-        slots.next().filter(|&first| slots.all(|slot| slot == first))
+        self.common(Key::slot)
+    }
+
+    /// Returns a property of the command's keys, or `None` if it differs between them or there are none.
+    #[inline]
+    pub fn common<T: PartialEq + Copy>(&self, property: impl Fn(&Key) -> T) -> Option<T> {
+        let (mut first, mut is_common) = (None, true);
+        self.for_each_key(|key| {
+            let own = property(key);
+            is_common &= *first.get_or_insert(own) == own;
+        });
+        first.filter(|_| is_common)
+    }
+
+    /// Visits [`Self::keys`]. It is for the request path, where that iterator would take three times as long.
+    #[inline]
+    pub fn for_each_key(&self, mut visit: impl FnMut(&Key)) {
+        self.own_keys().for_each(|(key, _)| visit(key));
+        self.compared().iter().for_each(|(key, _)| visit(key));
+        self.nested().for_each(|nested| nested.own_keys().for_each(|(key, _)| visit(key)));
     }
 
     /// Returns every key of the command. The group must own them all. A key may appear more than once. A
@@ -281,7 +300,7 @@ impl Command {
 
     /// Returns whether the command, which is no transaction, may be rejected with [`Rejection::TooCostly`].
     pub fn may_be_too_costly(&self) -> bool {
-        !self.sources().is_empty()
+        !self.keys_and_sources().1.is_empty()
     }
 
     /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an outcome.
@@ -325,8 +344,9 @@ impl Command {
 
     /// Returns the estimated size of the command and its reply, including keys.
     pub fn total_bytes(&self) -> usize {
-        let keys = self.keys().map(|key| KEY_EXTRA_BYTES + key.user_key().len());
-        KEY_EXTRA_BYTES + self.bytes() + keys.sum::<usize>()
+        let mut bytes = KEY_EXTRA_BYTES + self.bytes();
+        self.for_each_key(|key| bytes += KEY_EXTRA_BYTES + key.user_key().len());
+        bytes
     }
 
     /// Returns the most keys that the command may create. This scales the number of expired keys removed when

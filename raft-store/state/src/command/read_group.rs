@@ -93,6 +93,7 @@ impl super::Command {
         if let Self::ReadGroup(read) = self { &read.streams } else { &[] }
     }
 
+    #[inline]
     pub(super) fn stream_keys(&self) -> impl Iterator<Item = (&Key, Access)> {
         self.group_reads().iter().map(|stream| (&stream.key, Access::Both))
     }

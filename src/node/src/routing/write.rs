@@ -190,8 +190,8 @@ impl Requests {
 
 /// Returns the group of a command's keys, or `None` if they are in several groups.
 pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) -> Result<Option<GroupId>> {
-    match command.only_slot() {
-        Some(slot) => owner_of(metadata, slot).map(Some),
+    match command.common(|key| metadata.group_of(key.slot())).flatten() {
+        Some(group) => Ok(Some(group)),
         None => common_group(metadata, command.keys().map(Key::slot)),
     }
 }
@@ -258,9 +258,7 @@ fn next_batch(
         let write = &writes[index];
         let mut compressed = None;
         if let Some(metadata) = metadata {
-            for key in write.keys() {
-                replication = replication.min(metadata.replication_of(key.namespace()));
-            }
+            write.for_each_key(|key| replication = replication.min(metadata.replication_of(key.namespace())));
             compressed = write.with_compressed(&|namespace| metadata.compress_min_bytes(namespace));
         }
         compressed.as_ref().unwrap_or(write).put(&mut commands);
