@@ -6,69 +6,45 @@
 use std::ops::Range;
 
 use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use super::{Frame, LINE_END, Limits};
 
-/// The maximum number of digits in a length on the fast path.
-const DIGITS_MAX: usize = 9;
+/// The largest length on the fast path.
+const NUMBER_MAX: usize = 999_999_999;
+/// The positions of this many arguments need no allocation.
+const INLINE_ARGUMENTS_MAX: usize = 32;
 
-/// A complete command at the front of a buffer.
-pub(super) struct CompleteCommand {
-    count: usize,
-    end: usize,
-}
-
-pub(super) fn find(buffer: &[u8], limits: &Limits) -> Option<CompleteCommand> {
-    let (mut count, mut bytes) = (0, 0);
-    let end = walk(buffer, |argument| {
-        count += 1;
-        bytes += argument.len();
-        argument.len() <= limits.bulk_bytes && count <= limits.arguments && bytes <= limits.command_bytes
-    })?;
-    Some(CompleteCommand { count, end })
-}
-
-impl CompleteCommand {
-    /// Moves the command from `buffer` into the empty frame `arguments`. The arguments share the buffer, so
-    /// code that keeps one for longer than its batch of commands must copy it.
-    pub(super) fn take(self, buffer: &mut BytesMut, mut arguments: Frame) -> Frame {
-        let command = buffer.split_to(self.end).freeze();
-        arguments.reserve_exact(self.count);
-        walk(&command, |argument| {
-            arguments.push(command.slice(argument));
-            true
-        });
-        arguments
-    }
-}
-
-/// Returns where a command ends, if it is complete. Calls `each` for every argument, and returns `None` when
-/// `each` returns `false`.
-fn walk(bytes: &[u8], mut each: impl FnMut(Range<usize>) -> bool) -> Option<usize> {
-    let (count, mut at) = number(bytes, 0, b'*')?;
+/// Moves the command at the front of `buffer` into a frame that `empty` provides, if it is complete and within the limits.
+/// The arguments share the buffer, so code that keeps one for longer than its batch of commands must copy it.
+pub(super) fn take(buffer: &mut BytesMut, limits: &Limits, empty: impl FnOnce() -> Frame) -> Option<Frame> {
+    let (count, mut at) =
+        number(buffer, 0, b'*').filter(|(count, _)| (1..=limits.arguments).contains(count))?;
+    let (mut ranges, mut bytes) = (SmallVec::<[Range<usize>; INLINE_ARGUMENTS_MAX]>::new(), 0);
     for _ in 0..count {
-        let (len, start) = number(bytes, at, b'$')?;
-        at = start + len + LINE_END;
-        if at > bytes.len() || !each(start..start + len) {
+        let (len, start) = number(buffer, at, b'$')?;
+        (at, bytes) = (start + len + LINE_END, bytes + len);
+        if at > buffer.len() || len > limits.bulk_bytes || bytes > limits.command_bytes {
             return None;
         }
+        ranges.push(start..start + len);
     }
-    (count > 0).then_some(at)
+    let (command, mut arguments) = (buffer.split_to(at).freeze(), empty());
+    arguments.reserve_exact(count);
+    arguments.extend(ranges.iter().map(|range| command.slice(range.clone())));
+    Some(arguments)
 }
 
 /// Returns the number on the line that begins at `at` with `kind`, and where the next line begins.
+#[inline(always)]
 fn number(bytes: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
-    let line = bytes.get(at..).and_then(|line| line.strip_prefix(&[kind]))?;
-    let mut number = 0;
-    for (digits, byte) in line.iter().enumerate().take(DIGITS_MAX + 1) {
-        match byte {
-            b'0'..=b'9' => number = number * 10 + usize::from(byte - b'0'),
-            b'\r' if digits > 0 && line.get(digits + 1) == Some(&b'\n') => {
-                let is_canonical = digits == 1 || line[0] != b'0';
-                return is_canonical.then_some((number, at + 1 + digits + LINE_END));
-            }
-            _ => return None,
-        }
+    let [first, digit @ b'0'..=b'9', rest @ ..] = bytes.get(at..)? else { return None };
+    let (mut number, mut rest) = (usize::from(digit - b'0'), rest);
+    // A number that begins with 0 has no further digits.
+    while let [digit @ b'0'..=b'9', after @ ..] = rest
+        && (1..=NUMBER_MAX / 10).contains(&number)
+    {
+        (number, rest) = (number * 10 + usize::from(digit - b'0'), after);
     }
-    None
+    (*first == kind && rest.starts_with(b"\r\n")).then_some((number, bytes.len() - rest.len() + LINE_END))
 }

@@ -176,7 +176,7 @@ impl Parser {
     pub fn next_in(
         &mut self,
         buffer: &mut BytesMut,
-        empty: impl FnOnce() -> Frame,
+        empty: impl Fn() -> Frame,
     ) -> Result<Option<Frame>, ProtocolError> {
         loop {
             let frame = match (&mut self.partial, buffer.first()) {
@@ -189,9 +189,9 @@ impl Parser {
                 }
                 (None, None) => None,
                 (None, Some(b'*')) => {
-                    if let Some(command) = fast_path::find(buffer, &self.limits) {
+                    if let Some(frame) = fast_path::take(buffer, &self.limits, &empty) {
                         self.searched = 0;
-                        return Ok(Some(command.take(buffer, empty())));
+                        return Ok(Some(frame));
                     }
                     let Some(count) = self.count(buffer)? else { return Ok(None) };
                     if count > 0 {
