@@ -14,6 +14,8 @@
 
 use std::fmt::Display;
 use std::slice;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use prometheus::core::Metric as _;
@@ -31,57 +33,37 @@ pub const REQUEST_BUCKETS_US: [u64; 11] =
 #[derive(Debug, Default)]
 pub struct RequestHistogram(PerThread<ThreadHistogram>);
 
-#[derive(Debug)]
-struct ThreadHistogram(Histogram);
-
-impl Default for ThreadHistogram {
-    fn default() -> Self {
-        Self(histogram(REQUEST_BUCKETS_US.map(|bound| bound as f64 / 1e6)))
-    }
+/// A [`Histogram`] cannot record a pipeline's requests at once.
+#[derive(Debug, Default)]
+struct ThreadHistogram {
+    counts: [AtomicU64; REQUEST_BUCKETS_US.len() + 1],
+    total_us: AtomicU64,
 }
 
 impl RequestHistogram {
     /// Records `requests` requests that each took `elapsed`.
     pub fn observe(&self, requests: u64, elapsed: Duration) {
-        let histogram = &self.0.local().0;
-        let seconds = elapsed.as_secs_f64();
-        if requests == 1 {
-            return histogram.observe(seconds);
-        }
-        // A local histogram updates the atomics once for the whole batch.
-        let batch = histogram.local();
-        for _ in 0..requests {
-            batch.observe(seconds);
-        }
-        batch.flush();
+        let (own, elapsed_us) = (self.0.local(), elapsed.as_micros() as u64);
+        let bucket = REQUEST_BUCKETS_US.iter().take_while(|bound| elapsed_us > **bound).count();
+        own.counts[bucket].fetch_add(requests, Relaxed);
+        own.total_us.fetch_add(requests * elapsed_us, Relaxed);
     }
 
     /// Returns the number of values in each bucket (not cumulative), followed by the number above the last bound.
     pub fn bucket_counts(&self) -> Vec<u64> {
-        let merged = self.merged();
-        let mut counts = Vec::new();
-        let mut below = 0;
-        for bucket in merged.get_bucket() {
-            counts.push(bucket.cumulative_count() - below);
-            below = bucket.cumulative_count();
-        }
-        counts.push(merged.get_sample_count() - below);
-        counts
+        (0..=REQUEST_BUCKETS_US.len()).map(|bucket| self.0.sum(|own| &own.counts[bucket])).collect()
     }
 
     fn merged(&self) -> proto::Histogram {
-        let mut buckets = ThreadHistogram::default().0.metric().get_histogram().get_bucket().to_vec();
-        let mut merged = proto::Histogram::default();
-        for copy in self.0.copies() {
-            let metric = copy.0.metric();
-            let snapshot = metric.get_histogram();
-            for (bucket, more) in buckets.iter_mut().zip(snapshot.get_bucket()) {
-                bucket.set_cumulative_count(bucket.cumulative_count() + more.cumulative_count());
-            }
-            merged.set_sample_count(merged.get_sample_count() + snapshot.get_sample_count());
-            merged.set_sample_sum(merged.get_sample_sum() + snapshot.get_sample_sum());
+        let (mut merged, counts) = (proto::Histogram::default(), self.bucket_counts());
+        let mut buckets = vec![proto::Bucket::default(); REQUEST_BUCKETS_US.len()];
+        for (at, bucket) in buckets.iter_mut().enumerate() {
+            bucket.set_upper_bound(REQUEST_BUCKETS_US[at] as f64 / 1e6);
+            bucket.set_cumulative_count(counts[..=at].iter().sum());
         }
         merged.set_bucket(buckets);
+        merged.set_sample_count(counts.iter().sum());
+        merged.set_sample_sum(self.0.sum(|own| &own.total_us) as f64 / 1e6);
         merged
     }
 }
