@@ -485,3 +485,6 @@ fn next_result(written: &mut impl Iterator<Item = Result<WriteOk>>) -> Result<Wr
     let missing = || Err(Error::unknown(ErrorKind::Internal, "internal error: the write returned no result"));
     written.next().unwrap_or_else(missing)
 }
+
+#[cfg(test)]
+mod tests;

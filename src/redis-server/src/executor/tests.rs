@@ -1,0 +1,86 @@
+//! What a request costs on the path from its connection to its batch.
+
+use std::future::poll_fn;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quorate_common::config::Config;
+
+use super::*;
+use crate::Resp;
+
+const CONNECTIONS: usize = 16;
+const REQUESTS: usize = 8;
+
+async fn start_node(data_dir: &std::path::Path) -> (ClusterNode, Resp) {
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let config = Config {
+        id: 1,
+        data_dir: data_dir.to_owned(),
+        peer: any_port,
+        bootstrap_expect: 1,
+        ..Config::default()
+    };
+    let node = ClusterNode::start(config.clone(), any_port).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !node.status().ready().ready {
+        assert!(Instant::now() < deadline, "never ready: {:?}", node.status().ready());
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    (node.clone(), Resp::new(config, node))
+}
+
+/// Returns the allocations for each request that concurrent connections make in their own tasks.
+async fn allocations(shared: &RespShared, command: &'static str) -> usize {
+    let frames: [Frame; 1] = [command.split(' ').map(Bytes::from).collect()];
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    let connections = (0..CONNECTIONS).map(|_| {
+        let client = shared.clients(ListenerKind::Standalone).register(addr, addr);
+        let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
+        let (frames, mut out) = (&frames, BytesMut::with_capacity(4096));
+        trace::scope(Protocol::Resp, async move {
+            for _ in 0..REQUESTS {
+                assert_eq!(execute_run(shared, &mut session, frames, 0, &mut out).await, 1);
+                assert_ne!(out[0], b'-', "{out:?}");
+                out.clear();
+            }
+        })
+    });
+    let (mut connections, mut count) = (Box::pin(join_all(connections)), 0);
+    poll_fn(|cx| {
+        let mut is_done = false;
+        count +=
+            allocation_counter::measure(|| is_done = connections.as_mut().poll(cx).is_ready()).count_total;
+        if is_done { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    count as usize / (CONNECTIONS * REQUESTS)
+}
+
+/// An allocation and its release take about 100 instructions, which is almost 1 % of a `GET`.
+#[tokio::test]
+async fn request_makes_few_allocations() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, resp) = start_node(dir.path()).await;
+    let budgets = [
+        ("SET k v", 4),
+        ("SET k v EX 600", 4),
+        ("GET k", 4),
+        ("MSET a 1 b 2 c 3", 6),
+        ("MGET a b c", 15),
+        ("INCR n", 4),
+        ("HSET h f v", 5),
+        ("HGETALL h", 19),
+    ];
+    let mut counts = Vec::new();
+    for (command, _) in budgets {
+        // The first use of a command initialises tables and counters.
+        allocations(&resp.shared, command).await;
+        counts.push((command, allocations(&resp.shared, command).await));
+    }
+    node.shutdown().await;
+    assert!(counts.iter().zip(budgets).all(|((_, count), (_, budget))| *count <= budget), "{counts:?}");
+}
