@@ -44,6 +44,7 @@ impl fmt::Debug for ClusterNode {
 impl Deref for ClusterNode {
     type Target = Node;
 
+    #[inline]
     fn deref(&self) -> &Node {
         &self.control.node
     }

@@ -242,6 +242,7 @@ impl MemoryCharge {
     }
 
     /// Sets the size of the buffer. This may evict clients, including the owner of the buffer.
+    #[inline]
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % CLIENT_MEMORY_UNIT_BYTES;
         let before = std::mem::replace(&mut self.own, bytes);
@@ -253,6 +254,7 @@ impl MemoryCharge {
     }
 
     /// Raises the charge to at least `bytes`. A buffer keeps its memory when data is consumed from it.
+    #[inline]
     pub fn grow_to(&mut self, bytes: usize) {
         self.set(bytes.max(self.own));
     }

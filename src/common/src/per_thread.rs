@@ -40,6 +40,7 @@ pub struct ShardedCounter(PerThread<AtomicU64>);
 
 impl ShardedCounter {
     /// Adds `count` to the counter.
+    #[inline]
     pub fn add(&self, count: u64) {
         self.0.local().fetch_add(count, Relaxed);
     }

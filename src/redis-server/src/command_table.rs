@@ -29,16 +29,23 @@ pub(crate) struct CommandEntry {
     pub(crate) spec: &'static Spec,
     pub(crate) row: usize,
     pub(crate) kind: CommandKind,
+    /// The result of [`Spec::writes`], which searches the flags.
+    pub(crate) writes: bool,
+    is_cheap: bool,
 }
 
 impl CommandEntry {
     /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they fetch the whole
     /// value, which every replica would store as their reply.
     pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
-        matches!(self.kind, CommandKind::Data(_))
-            && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
-            && self.spec.group != "bitmap"
-            && (self.spec.flags.contains(&"fast") || self.spec.has(Property::RangeRead))
+        self.is_cheap && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
+    }
+
+    fn new(row: usize, spec: &'static Spec, kind: CommandKind) -> Self {
+        let is_cheap = matches!(kind, CommandKind::Data(_))
+            && spec.group != "bitmap"
+            && (spec.flags.contains(&"fast") || spec.has(Property::RangeRead));
+        Self { spec, row, kind, writes: spec.writes(), is_cheap }
     }
 }
 
@@ -59,7 +66,7 @@ pub(crate) fn all() -> &'static [CommandEntry] {
         let mut all: Vec<_> =
             data.chain(server).filter(|(spec, _)| !spec.name.contains(SUBCOMMAND)).collect();
         all.sort_by_key(|(spec, _)| spec.name);
-        all.into_iter().enumerate().map(|(row, (spec, kind))| CommandEntry { spec, row, kind }).collect()
+        all.into_iter().enumerate().map(|(row, (spec, kind))| CommandEntry::new(row, spec, kind)).collect()
     })
 }
 

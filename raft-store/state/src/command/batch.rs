@@ -24,6 +24,7 @@ const TIME_OFFSET: usize = 1;
 const WALL_OFFSET: usize = 9;
 const COUNT_OFFSET: usize = 17;
 const HEADER_BYTES: usize = 21;
+const TAGS_BYTES_EXPECTED: usize = 256;
 
 /// A Raft entry's payload: an encoded batch of commands. Cheap to clone; decoded when applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,6 +199,8 @@ impl BatchBuilder {
     /// Adds commands that [`encode_commands`] encoded in this process. They are copied without validation.
     pub fn push_encoded(&mut self, commands: &[u8], count: u32) {
         self.reserve_header();
+        // The spare bytes usually hold the tags, so that `finish` need not move the commands.
+        self.buffer.reserve(commands.len() + TAGS_BYTES_EXPECTED);
         self.buffer.extend_from_slice(commands);
         self.commands += count;
     }

@@ -67,9 +67,10 @@ impl TtlMap {
         self.get_or_defer_at(KeyLocation::of(key), key, part)
     }
 
+    #[inline]
     fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
         match self.view().look_up(at) {
-            FoundInPlace::Hit(found) => Lookup::Hit(read_or_defer(found, key, part)),
+            FoundInPlace::Hit(ref found) => Lookup::Hit(read_or_defer(found, key, part)),
             FoundInPlace::Miss => Lookup::Miss,
             FoundInPlace::NotOwner => Lookup::NotOwner,
         }
@@ -91,15 +92,15 @@ impl TtlMap {
             for (index, (key, part)) in chunk.iter().enumerate() {
                 let key = key.borrow();
                 let at = locations.get(index).copied().flatten().unwrap_or_else(|| KeyLocation::of(key));
-                let one = self.get_or_defer_at(at, key, part);
-                if let Lookup::Hit(entry) = &one {
+                let count = found.len();
+                if let Lookup::Hit(entry) = found.push_mut(self.get_or_defer_at(at, key, part)) {
                     bytes += entry.unshared_bytes();
-                    if bytes > bytes_max && !found.is_empty() {
+                    if bytes > bytes_max && count > 0 {
+                        found.pop();
                         return found;
                     }
-                    on_hit(found.len(), Position { slot: at.slot, hash: at.hash });
+                    on_hit(count, Position { slot: at.slot, hash: at.hash });
                 }
-                found.push(one);
                 work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
                 if work_bytes > READ_WORK_BYTES_MAX {
                     return found;
@@ -124,7 +125,8 @@ impl TtlMap {
     }
 }
 
-fn read_or_defer(found: FoundRecord<'_>, key: &Key, part: &ValuePart) -> Entry {
+#[inline]
+fn read_or_defer(found: &FoundRecord<'_>, key: &Key, part: &ValuePart) -> Entry {
     if let ValuePart::Call(call) = part
         && let Some(collection) = found.collection()
     {
@@ -184,6 +186,7 @@ impl Entry {
     }
 
     /// Returns whether the value is compressed and takes long to decompress.
+    #[inline]
     pub fn is_slow_to_decompress(&self) -> bool {
         matches!(self.content, Content::Compressed(_)) && self.len > HEAVY_STRING_BYTES as u64
     }
@@ -202,6 +205,7 @@ impl Entry {
 
     /// Estimates the work of building a reply from the entry. A total above [`HEAVY_READ_BYTES`] is too much for the event
     /// loop.
+    #[inline]
     pub fn work_bytes(&self) -> usize {
         match self.content {
             Content::Collection(_) if self.is_deferred() => HEAVY_READ_BYTES + 1,
@@ -212,6 +216,7 @@ impl Entry {
 
     /// Returns the size of an entry from this node's own map, for limiting a batch of reads. The pages of a large
     /// collection are shared with the map, so it has a fixed size.
+    #[inline]
     pub fn unshared_bytes(&self) -> usize {
         match &self.content {
             Content::Collection(_) if self.is_deferred() => HEAVY_READ_BYTES,

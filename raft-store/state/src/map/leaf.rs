@@ -91,7 +91,8 @@ impl FoundRecord<'_> {
 
     /// Returns the entry with the requested part of its value. A large value is shared if it is requested in
     /// full, and so is a very long range; anything else is copied. Only a full value stays compressed.
-    pub(crate) fn to_part(self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
+    #[expect(clippy::wrong_self_convention, reason = "a copy of the record would cost more than the call")]
+    pub(crate) fn to_part(&self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
         if let ValuePart::UpTo(bytes) = part {
             let part = if self.uncompressed_len() <= *bytes { ValuePart::Full } else { ValuePart::Metadata };
             return self.to_part(&part, budget);
@@ -129,7 +130,7 @@ impl FoundRecord<'_> {
 
     /// Like [`Self::to_part`], but for an entry whose value is the given collection.
     fn collection_part(
-        self,
+        &self,
         collection: Cow<'_, Collection>,
         part: &ValuePart,
         budget: &mut ReplyBudget,
@@ -247,6 +248,7 @@ impl Leaf {
         (hash_of(key), key)
     }
 
+    #[inline]
     pub(super) fn get(&self, hash: KeyHash, key: KeyRef<'_>) -> Option<FoundRecord<'_>> {
         self.page.find(hash, key).ok().map(|at| self.at(at))
     }

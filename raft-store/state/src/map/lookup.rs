@@ -67,7 +67,10 @@ impl<'a> KeyView<'a> {
         if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
             return FoundInPlace::NotOwner;
         }
-        self.visible(at).map_or(FoundInPlace::Miss, FoundInPlace::Hit)
+        match self.keyspace.find(at) {
+            Some(found) if self.is_alive(&found) => FoundInPlace::Hit(found),
+            _ => FoundInPlace::Miss,
+        }
     }
 
     #[inline]

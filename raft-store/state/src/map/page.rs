@@ -107,6 +107,7 @@ impl RecordPage {
         usize::from(self.u16_at(0))
     }
 
+    #[inline]
     pub(super) fn bytes_of(&self, at: usize) -> &[u8] {
         let (directory, bytes) = self.0.split_at(COUNT_BYTES + self.count() * DIRECTORY_ENTRY_BYTES);
         let ends = &directory[COUNT_BYTES + self.count() * 2..].as_chunks().0[..=at];
@@ -118,6 +119,7 @@ impl RecordPage {
         Record::from_validated(self.bytes_of(at))
     }
 
+    #[inline]
     pub(super) fn key(&self, at: usize) -> KeyRef<'_> {
         key_of(self.bytes_of(at))
     }
@@ -141,6 +143,7 @@ impl RecordPage {
 
     /// Returns the range of records with the hash fragment (tag) of `hash`. If there are none, the range is
     /// empty and begins where they would be.
+    #[inline]
     fn tagged(&self, hash: KeyHash) -> Range<usize> {
         let from = self.first_tagged(hash);
         let same = self.tags()[from..].iter().take_while(|tag| **tag == tag_of(hash).to_le_bytes());

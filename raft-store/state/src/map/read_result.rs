@@ -128,6 +128,7 @@ impl Entry {
     ///
     /// # Errors
     /// If a compressed value is corrupt.
+    #[inline]
     pub fn decompressed(mut self) -> Result<Self, DecodeError> {
         if let Content::Compressed(inner) = self.content {
             (self.value, self.content) = (decompress(&self.value)?.into(), *inner);
@@ -136,6 +137,7 @@ impl Entry {
     }
 
     /// Returns the uncompressed size of the value, or of the returned part, in bytes.
+    #[inline]
     pub fn uncompressed_bytes(&self) -> usize {
         match self.content {
             Content::Compressed(_) => self.len as usize,

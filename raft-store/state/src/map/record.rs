@@ -162,7 +162,8 @@ impl<'a> Record<'a> {
         let field_deadline = if has_field_deadline(flags) { Some(input.varint()?) } else { None };
         let content = if is_collection { 0 } else { flags & CONTENT_BITS };
         let base = ContentInfo { content, media: &[], tags: &[] };
-        let content_info = if content == MEDIA { input.content_info()? } else { base };
+        let content_info;
+        (content_info, input) = if content == MEDIA { input.content_info()? } else { (base, input) };
         let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
         if value_len > if is_collection { COLLECTION_BYTES_MAX } else { VALUE_BYTES_CEILING } {
             return Err(DecodeError::Invalid("value length"));
@@ -228,6 +229,7 @@ pub(super) fn field_deadline_of(bytes: &[u8]) -> Option<u64> {
     if has_field_deadline(bytes[0]) { Record::from_validated(bytes).field_deadline } else { None }
 }
 
+#[inline]
 pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
     Input(&bytes[1..]).key(bytes[0]).expect("records are validated before they are stored in a page")
 }
@@ -334,6 +336,7 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
+    #[inline(always)]
     fn byte(&mut self) -> Result<u8, DecodeError> {
         Ok(self.take(1)?[0])
     }
@@ -358,24 +361,29 @@ impl<'a> Input<'a> {
             self.0 = &self.0[len..];
             return Ok(value);
         }
-        self.any_varint()
+        let (value, len) = Self::any_varint(self.0)?;
+        self.0 = &self.0[len..];
+        Ok(value)
     }
 
     /// The slow path, for the end of the input and for varints of nine or ten bytes.
     #[cold]
-    fn any_varint(&mut self) -> Result<u64, DecodeError> {
+    fn any_varint(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
         let mut value = 0;
-        for (at, &byte) in self.0.iter().enumerate().take(10) {
+        for (at, &byte) in bytes.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
             value |= bits << (7 * at);
             if byte & 0x80 == 0 {
                 let too_long = byte == 0 && at > 0;
                 let too_large = at == 9 && bits > 1;
-                self.0 = &self.0[at + 1..];
-                return if too_long || too_large { Err(DecodeError::Invalid("varint")) } else { Ok(value) };
+                return if too_long || too_large {
+                    Err(DecodeError::Invalid("varint"))
+                } else {
+                    Ok((value, at + 1))
+                };
             }
         }
-        Err(if self.0.len() < 10 {
+        Err(if bytes.len() < 10 {
             DecodeError::UnexpectedEnd { need: 1, have: 0 }
         } else {
             DecodeError::Invalid("varint")
@@ -419,9 +427,9 @@ impl<'a> Input<'a> {
     }
 
     /// Reads the media type and tags of a record whose flags indicate a media type.
-    fn content_info(&mut self) -> Result<ContentInfo<'a>, DecodeError> {
+    fn content_info(mut self) -> Result<(ContentInfo<'a>, Self), DecodeError> {
         if self.0.first() != Some(&0) {
-            return Ok(ContentInfo { content: MEDIA, media: self.media()?, tags: &[] });
+            return Ok((ContentInfo { content: MEDIA, media: self.media()?, tags: &[] }, self));
         }
         let [_, content] = [self.byte()?, self.byte()?];
         let media = match content {
@@ -432,7 +440,7 @@ impl<'a> Input<'a> {
         let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
         let tags = self.take(len)?;
         if are_tags(tags) {
-            Ok(ContentInfo { content, media, tags })
+            Ok((ContentInfo { content, media, tags }, self))
         } else {
             Err(DecodeError::Invalid("tags"))
         }

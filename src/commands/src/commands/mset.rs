@@ -87,7 +87,11 @@ fn all_or_none(reply: Reply) -> Value {
 fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command>, Value> {
     let (pairs, []) = args.as_chunks() else { return Err(arity_error(command)) };
     let set = |key, value| write_command(key, value, Expiry::Default, Condition::None);
-    pairs.iter().map(|[name, bytes]| Ok(set(key(context, name)?, value(context, bytes)?))).collect()
+    let mut commands = Vec::with_capacity(pairs.len());
+    for [name, bytes] in pairs {
+        commands.push(set(key(context, name)?, value(context, bytes)?));
+    }
+    Ok(commands)
 }
 
 fn all_set(reply: Reply, success: Value) -> Value {

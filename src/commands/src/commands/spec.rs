@@ -243,6 +243,7 @@ impl Spec {
     }
 
     /// Returns whether the command has this name, in upper or lower case.
+    #[inline]
     pub fn is_named(&self, name: &[u8]) -> bool {
         self.name.as_bytes().eq_ignore_ascii_case(name)
     }
@@ -263,6 +264,7 @@ impl Spec {
 
     /// Returns the spec that applies to a call: the subcommand's, if the command has subcommands, or `None`
     /// if the subcommand is unknown. `args` excludes the command name.
+    #[inline]
     pub fn resolve(&'static self, args: &[Bytes]) -> Option<&'static Self> {
         match args.first() {
             Some(name) if !self.subcommands.is_empty() => self.subcommand(name),
@@ -271,6 +273,7 @@ impl Spec {
     }
 
     /// Returns whether the command has a property.
+    #[inline]
     pub fn has(&self, property: Property) -> bool {
         self.properties.contains(&property)
     }

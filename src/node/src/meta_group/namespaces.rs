@@ -209,6 +209,7 @@ impl Namespaces {
 
     /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the
     /// cluster metadata.
+    #[inline]
     pub fn exists(&self, id: NamespaceId) -> bool {
         id < NUMBERED_NAMESPACES
             || self.requests.metadata.with(|metadata| metadata.has_database(id)) == Some(true)

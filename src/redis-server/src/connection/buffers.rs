@@ -39,7 +39,7 @@ pub(super) fn acquire_frame() -> Frame {
     FRAMES.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
 
-pub(super) fn release_frames(frames: Vec<Frame>) {
+pub(super) fn release_frames(frames: impl IntoIterator<Item = Frame>) {
     for mut frame in frames {
         frame.clear();
         if (1..=RESP_POOLED_ARGUMENTS_MAX).contains(&frame.capacity()) {

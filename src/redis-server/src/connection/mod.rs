@@ -32,8 +32,8 @@ use quorate_commands::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::{YieldBudget, poll_only_when_woken};
-use quorate_common::trace;
 use quorate_common::trace::Protocol;
+use quorate_common::{Few, trace};
 use quorate_net::admission::Ticket;
 use quorate_net::tls::Stream;
 use tokio::io::AsyncWriteExt;
@@ -215,8 +215,8 @@ impl Connection {
         Ok(has_commands)
     }
 
-    fn next_batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
-        let mut frames = Vec::new();
+    fn next_batch(&mut self) -> (Few<Frame>, Option<ProtocolError>) {
+        let mut frames = Few::new();
         let mut bytes = 0;
         if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
             return (frames, None);
@@ -230,7 +230,7 @@ impl Connection {
                 }
                 Ok(None) => break,
                 // The client speaks another protocol, so discard the commands parsed so far as well.
-                Err(error @ ProtocolError::Foreign) => return (Vec::new(), Some(error)),
+                Err(error @ ProtocolError::Foreign) => return (Few::new(), Some(error)),
                 Err(error) => return (frames, Some(error)),
             }
         }

@@ -141,7 +141,7 @@ async fn argument_buffer_grows_only_as_data_arrives() {
     let half = [&b"*2\r\n$3\r\nGET\r\n$1000000\r\n"[..], &[b'x'; 3 * RESP_READ_BYTES]].concat();
     client.write_all(&half).await.unwrap();
     for _ in 0..half.len() {
-        assert_eq!(connection.next_batch(), (Vec::new(), None));
+        assert_eq!(connection.next_batch(), (Few::new(), None));
         if connection.input.len() >= 3 * RESP_READ_BYTES {
             break;
         }

@@ -37,11 +37,11 @@ pub(super) enum Step {
 #[derive(Default)]
 pub(super) struct CommandRun {
     /// One step per command, with the command's row in the command table.
-    pub(super) steps: Vec<(Option<usize>, Step)>,
+    pub(super) steps: Few<(Option<usize>, Step)>,
     /// Empty if the run has writes.
-    pub(super) reads: Vec<Read>,
+    pub(super) reads: Few<Read>,
     /// The writes, logged reads and transactions, in pipeline order.
-    pub(super) writes: Vec<Command>,
+    pub(super) writes: Few<Command>,
     /// Whether any client reply may depend on a write's result, such as the previous value or the version.
     pub(super) needs_replies: bool,
     /// Whether the run has a read that must not be logged, so that no write can join it.
@@ -66,7 +66,7 @@ impl CommandRun {
 
     /// Returns whether the name of a command outside `MULTI` shows that it cannot join the run.
     pub(super) fn excludes(&self, entry: &CommandEntry, is_loggable: bool) -> bool {
-        if entry.spec.writes() || is_multi(entry) {
+        if entry.writes || is_multi(entry) {
             self.is_read_only
         } else {
             !self.writes.is_empty() && !is_loggable
@@ -117,7 +117,7 @@ impl CommandRun {
     }
 
     pub(super) fn push_step(&mut self, row: Option<usize>, step: Step) {
-        add(&mut self.steps, [(row, step)], self.capacity);
+        add(&mut self.steps, (row, step), self.capacity);
     }
 
     pub(super) fn push_read(
@@ -128,7 +128,8 @@ impl CommandRun {
     ) {
         self.push_step(row, Step::Read(reads.len(), builder));
         if self.writes.is_empty() {
-            add(&mut self.reads, reads, self.capacity);
+            let capacity = self.capacity.max(reads.len());
+            reads.for_each(|read| add(&mut self.reads, read, capacity));
         } else {
             self.push_command(logged_read(reads));
             self.needs_replies = true;
@@ -141,7 +142,7 @@ impl CommandRun {
             let mut reads = std::mem::take(&mut self.reads).into_iter();
             for (_, step) in &self.steps {
                 if let Step::Read(count, _) = step {
-                    add(&mut self.writes, [logged_read(reads.by_ref().take(*count))], self.capacity);
+                    add(&mut self.writes, logged_read(reads.by_ref().take(*count)), self.capacity);
                 }
             }
             self.needs_replies = true;
@@ -169,7 +170,7 @@ impl CommandRun {
             self.txns += usize::from(may_commit_alone(&command));
         }
         self.write_bytes += command.bytes();
-        add(&mut self.writes, [command], self.capacity);
+        add(&mut self.writes, command, self.capacity);
     }
 
     /// Returns whether the replies to the run's writes may contain stored data.
@@ -215,18 +216,12 @@ fn may_commit_alone(write: &Command) -> bool {
     }
 }
 
-/// Appends `items` to `all`. The first append reserves one slot per command, which is what most commands
-/// need.
-fn add<T>(
-    all: &mut Vec<T>,
-    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
-    commands: usize,
-) {
-    let items = items.into_iter();
-    if all.is_empty() && items.len() > 0 {
-        *all = Vec::with_capacity(commands.max(items.len()));
+/// Appends an item. The second one reserves a slot for each command, which is what most commands need.
+fn add<T>(all: &mut Few<T>, item: T, commands: usize) {
+    if all.len() == 1 {
+        all.reserve_exact(commands.saturating_sub(1));
     }
-    all.extend(items);
+    all.push(item);
 }
 
 #[cfg(test)]

@@ -87,10 +87,9 @@ proptest! {
     /// The one-byte, word-sized and byte-by-byte paths accept and reject the same inputs.
     #[test]
     fn varint_fast_paths_match_slow_path(bytes in varint_bytes()) {
-        let (mut one, mut other) = (Input(&bytes), Input(&bytes));
-        let read = one.varint();
-        prop_assert_eq!(&read, &other.any_varint());
-        prop_assert!(read.is_err() || one.0 == other.0);
+        let mut input = Input(&bytes);
+        let read = input.varint().map(|value| (value, bytes.len() - input.0.len()));
+        prop_assert_eq!(read, Input::any_varint(&bytes));
     }
 
     #[test]
