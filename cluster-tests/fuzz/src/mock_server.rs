@@ -39,6 +39,7 @@ impl Server {
             value_bytes_max: VALUE_BYTES_MAX,
             wall_ms: WALL_MS,
             seed: 7,
+            caller: 0,
         };
         Self { map: TtlMap::owning_all(), context, time_ms: TIME_MS, written_keys: BTreeSet::new() }
     }
@@ -115,6 +116,7 @@ impl Server {
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }
+            Plan::Wait(_) => Value::err("the command needs a node"),
             Plan::Keyspace(keyspace) => self.execute_keyspace(keyspace),
         }
     }

@@ -85,6 +85,13 @@ impl Mutator {
                 });
             }
         }
+        // Nor do they form a duration with its keyword, or a nested command.
+        if let Some((before, tail)) = required_tail(spec.name)
+            && self.below(4) > 0
+        {
+            args.truncate(1 + before);
+            args.extend(tail.split(' ').map(Vec::from));
+        }
         // Mostly use one key per data type, or most commands would fail with `WRONGTYPE`.
         let own_key = match spec.group {
             "hash" | "list" | "set" | "sorted-set" | "stream" => Some(spec.group.as_bytes().to_vec()),
@@ -176,6 +183,16 @@ fn counted_list(command: &str) -> Option<(usize, &'static str)> {
         }
         "xdelex" => Some((1, "IDS")),
         "xackdel" => Some((2, "IDS")),
+        _ => None,
+    }
+}
+
+/// Returns valid last arguments for a command that needs special ones, and the number of arguments before them.
+fn required_tail(command: &str) -> Option<(usize, &'static str)> {
+    match command {
+        "cache.absent" => Some((1, "PX 1000")),
+        "cache.once" => Some((1, "RPUSH list element")),
+        "lock.acquire" => Some((2, "1000")),
         _ => None,
     }
 }

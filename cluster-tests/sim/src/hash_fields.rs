@@ -23,6 +23,7 @@ const CONTEXT: Context = Context {
     value_bytes_max: VALUE_BYTES_CEILING,
     wall_ms: 0,
     seed: 0,
+    caller: 0,
 };
 
 fn plan(args: Vec<String>) -> Plan {

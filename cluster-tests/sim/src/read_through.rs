@@ -15,9 +15,8 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_node::{
-    Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Read, lock_key,
-};
+use quorate_common::idempotency::IdempotencyKey;
+use quorate_node::{Fence, FillLease, FillOptions, LockAcquisition, LockResult, Read, lock_key};
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
 };
@@ -257,7 +256,7 @@ async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
 /// Sends an increment with an idempotency key, possibly as a retry.
 async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
     let incr = Incr { key: key("hits"), by: 1, init: Some(0), condition: Condition::None };
-    let request = IdempotencyKey { caller: String::new(), name: number.to_string().into(), arguments: None };
+    let request = IdempotencyKey { caller: 0, name: number.to_string().into(), arguments: None };
     let done = node.write_idempotent(Command::Incr(incr), &request, Instant::now() + REQUEST_TIMEOUT).await;
     if done.is_ok_and(|done| matches!(done.reply, Reply::Written(_))) {
         shared.lock().acknowledged[number] = true;

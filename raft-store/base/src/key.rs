@@ -27,6 +27,9 @@ pub const FILL_LEASES: NamespaceId = 1 << 15;
 /// this value up are reserved for the server.
 pub const IDEMPOTENCY_RECORDS: NamespaceId = 1 << 14;
 
+/// The prefix of every lock's key. Other keys may have it too.
+pub const LOCK_PREFIX: &[u8] = b"lock:";
+
 /// The length of the namespace ID with which a stored key begins.
 pub const NAMESPACE_BYTES: usize = size_of::<NamespaceId>();
 
@@ -39,6 +42,9 @@ pub enum KeyError {
     /// Stored or received bytes are too short to hold a namespace.
     #[error("a stored key has no namespace prefix")]
     Malformed,
+    /// The name of a lock is empty.
+    #[error("a lock needs a name")]
+    UnnamedLock,
 }
 
 /// The longest stored key that needs no allocation. With its length and its slot, it is as large as a longer one.
@@ -90,6 +96,14 @@ impl Key {
         Ok(Self::copy_of(NamespaceId::from_be_bytes(*namespace), user_key, slot_of(user_key), |_| {
             bytes.clone()
         }))
+    }
+
+    /// Returns the key of a distributed lock.
+    pub fn lock(namespace: NamespaceId, name: &[u8]) -> Result<Self, KeyError> {
+        if name.is_empty() {
+            return Err(KeyError::UnnamedLock);
+        }
+        Self::new(namespace, &[LOCK_PREFIX, name].concat())
     }
 
     /// Returns the internal key that stores this key's fill lease. Both are in the same slot.

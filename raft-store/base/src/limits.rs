@@ -47,6 +47,12 @@ pub const IMPORT_EXPANSION_MAX: usize = 264;
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The maximum total size of a value's tags in bytes, counting one extra byte per tag.
 pub const TAGS_BYTES_MAX: usize = 1024;
+/// The longest name of a lock's owner, in bytes.
+pub const LOCK_OWNER_BYTES_MAX: usize = 256;
+/// The longest value of a lock's key, in bytes. JSON needs up to six bytes for each byte of the owner.
+pub const LOCK_VALUE_BYTES_MAX: usize = 8 * LOCK_OWNER_BYTES_MAX;
+/// Maximum length of an idempotency key, in bytes.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// How long the reply to an idempotent request is stored, in ms of group time.
 pub const IDEMPOTENCY_TTL_MS: u64 = 600_000;
 /// The bytes that idempotency records may use in a group of any size.

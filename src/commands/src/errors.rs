@@ -37,6 +37,11 @@ impl From<Error> for Value {
     }
 }
 
+/// Returns the error for a command that `MULTI` cannot queue.
+pub fn not_in_transaction() -> Value {
+    Value::err("Command not allowed inside a transaction")
+}
+
 /// Returns whether a reply is a transient error after which nothing was changed.
 pub fn is_retryable(reply: &Value) -> bool {
     let codes = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING "];

@@ -35,6 +35,8 @@ pub const GLOB_WILDCARDS_MAX: usize = 4096;
 pub const GLOB_SEARCHED_BYTES_MAX: usize = 1024;
 /// Longest script, in bytes.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// How long a command may wait for a lock or a fill lease, and how long a fill lease may last, in ms.
+pub const WAIT_MS_MAX: u64 = 60_000;
 /// Maximum number of functions in one library.
 pub const LIBRARY_FUNCTIONS_MAX: usize = 1024;
 /// How long the top-level code of a library may run when it is loaded, as in Redis.

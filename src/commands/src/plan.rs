@@ -5,11 +5,12 @@
 //! error, which starts with `UNKNOWN` if another part of the same write may have been applied.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 pub use quorate_common::Few;
-use quorate_state::command::{Command, Reply};
+use quorate_state::command::{AcquireLock, Command, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
 
@@ -31,6 +32,8 @@ pub struct Context {
     pub wall_ms: u64,
     /// A random seed, new for each command.
     pub seed: u64,
+    /// The number of the connection's token, which scopes its idempotency keys. It is 0 without authentication.
+    pub caller: u64,
 }
 
 /// Converts the arguments after a command's name into a plan or an error reply. Arity has already been
@@ -72,6 +75,30 @@ pub enum Plan {
     Steps(StepsPlan),
     /// An operation on all keys of the namespace.
     Keyspace(KeyspaceOp),
+    /// A command that may wait for another client. It cannot be part of a transaction or a script.
+    Wait(WaitPlan),
+}
+
+/// A command that may wait for a lock or a fill lease. Later commands of its pipeline must not overtake it.
+#[derive(Debug)]
+pub enum WaitPlan {
+    /// `LOCK.ACQUIRE`, which waits this long while another owner has the lock.
+    Lock(AcquireLock, Duration),
+    /// `CACHE.GET` with `FILL`.
+    Fill(FillPlan),
+}
+
+/// A read that acquires the key's fill lease unless it finds a fresh value. A hit is batched like any other read.
+#[derive(Debug)]
+pub struct FillPlan {
+    /// The key to read.
+    pub key: Key,
+    /// The duration of the lease.
+    pub lease_ttl: Duration,
+    /// How long to wait while another client has the lease.
+    pub wait: Duration,
+    /// A value that is this close to its deadline is not fresh.
+    pub refresh: Duration,
 }
 
 /// A pop from one key. It is a single store command, so concurrent pushes and pops cause no conflicts.

@@ -7,6 +7,7 @@
 //! | [`config`] | [`config::Config`], and its loading from flags, environment and file |
 //! | [`namespace`] | Namespace settings |
 //! | [`api_types`] | The JSON types of the admin API |
+//! | [`idempotency`] | The conversion of a write to an idempotent one |
 //! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and counters with a copy per thread |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
 //! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
@@ -28,6 +29,7 @@ pub mod client_memory;
 pub mod config;
 pub mod error;
 pub mod functions;
+pub mod idempotency;
 pub mod limits;
 pub mod metrics;
 pub mod namespace;

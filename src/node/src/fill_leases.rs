@@ -5,7 +5,7 @@
 //! Any change to the key revokes the lease, so a value fetched before a write or delete can never overwrite
 //! it. Leases are replicated, so a new leader does not grant a second one.
 //!
-//! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`ABSENT`].
+//! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`Fill::ABSENT`].
 //!
 //! If a node fetches the value for read-through, the lease's owner is its node id, so that waiting readers can revoke the
 //! lease when that node is down.
@@ -17,15 +17,14 @@ use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::transport::PeerState;
-use quorate_state::command::{Command, Condition, Delete, Rejection, Reply, Set};
-use quorate_state::map::Entry;
+use quorate_state::command::{AcquireLock, Command, Condition, Delete, Fill, Rejection, Reply, Set};
+use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use crate::limits::UNCACHEABLE_MS;
-use crate::{Fence, LockAcquisition, Node, Read, ReadOk, WriteOk};
+use crate::locks::refusal;
+use crate::{Node, Read, ReadOk, WriteOk};
 
-/// The placeholder owner of a fill lease that marks a key as missing at the origin.
-const ABSENT: &str = "absent";
 /// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch concurrently instead of
 /// waiting for each other, like Varnish's hit-for-pass.
 const UNCACHEABLE: &str = "uncacheable";
@@ -41,7 +40,7 @@ pub struct FillOptions {
     pub refresh: Duration,
 }
 
-/// Identifies a fill lease. It must accompany the write of the fetched value.
+/// The version of a fill lease. It must accompany the write of the fetched value.
 pub type FillToken = u64;
 
 /// The state of a key's fill lease after a read.
@@ -55,11 +54,12 @@ pub enum FillLease {
     Busy,
 }
 
-impl FillOptions {
-    /// Returns whether a value is outside the refresh-ahead window.
-    fn is_fresh(&self, entry: &Entry, now_ms: u64) -> bool {
-        let refresh_ms = self.refresh.as_millis() as u64;
-        entry.deadline.is_none_or(|deadline| refresh_ms == 0 || deadline > now_ms.saturating_add(refresh_ms))
+impl ReadOk {
+    /// Returns whether the read found a value that is outside the refresh-ahead window.
+    pub fn is_fresh(&self, refresh: Duration) -> bool {
+        let refresh_from_ms = self.time_ms.saturating_add(refresh.as_millis() as u64);
+        let is_outside = |deadline| refresh.is_zero() || deadline > refresh_from_ms;
+        self.entry.as_ref().is_some_and(|entry| entry.deadline.is_none_or(is_outside))
     }
 }
 
@@ -78,36 +78,42 @@ impl FillLeases<'_> {
         options: FillOptions,
         deadline: Instant,
     ) -> Result<(ReadOk, FillLease)> {
-        self.read_or_fill_as("", read, options, deadline).await
+        let key = read.key.clone();
+        let found = self.node.read(read, deadline).await?;
+        self.fill_unless_fresh("", &key, Some(found), options, deadline).await
     }
 
-    /// Like [`Self::read_or_fill`], and records `owner` in the lease.
-    pub(crate) async fn read_or_fill_as(
+    /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading the key, if the
+    /// caller has done that.
+    pub async fn fill_unless_fresh(
         &self,
         owner: &str,
-        mut read: Read,
+        key: &Key,
+        mut first_read: Option<ReadOk>,
         options: FillOptions,
         deadline: Instant,
     ) -> Result<(ReadOk, FillLease)> {
-        let (lease_key, mut watcher) = (read.key.fill_lease(), None);
+        let lease_key = key.fill_lease();
+        let mut watcher = None;
         loop {
-            let found = self.node.read(read.clone(), deadline).await?;
-            if found.entry.as_ref().is_some_and(|entry| options.is_fresh(entry, found.time_ms)) {
+            // These reads are linearizable, so that a stale replica cannot miss the same value again.
+            let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
+            let found = match first_read.take() {
+                Some(found) => found,
+                None => self.node.read(read, deadline).await?,
+            };
+            if found.is_fresh(options.refresh) {
                 return Ok((found, FillLease::NotNeeded));
             }
-            // Retry linearizably, so that a stale replica cannot miss the same value again.
-            (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
-            let (free, current) =
+            let (_, current) =
                 self.node.locks().read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
-                if let Some(token) =
-                    self.acquire_fill_lease(&read.key, owner, [&found, &free], options, deadline).await?
-                {
-                    return Ok((found, FillLease::Granted(token)));
+                match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, deadline).await? {
+                    Some(token) => return Ok((found, FillLease::Granted(token))),
+                    None => continue,
                 }
-                continue;
             };
-            if current.owner == ABSENT {
+            if current.owner == Fill::ABSENT {
                 return Ok((found, FillLease::NotNeeded));
             }
             if found.entry.is_some() || current.owner == UNCACHEABLE || Instant::now() >= options.wait_until {
@@ -119,12 +125,10 @@ impl FillLeases<'_> {
                 () = self.await_owner_down(&current.owner) => true,
                 () = locks.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
             };
-            // A mismatch means that another reader has revoked the lease already.
-            if is_abandoned
-                && let Err(error) = self.release_fill_lease(&read.key, current.fence, deadline).await
-                && error.kind != ErrorKind::VersionMismatch
-            {
-                return Err(error.without_outcome());
+            if is_abandoned {
+                self.release_fill_lease(key, current.version, deadline)
+                    .await
+                    .map_err(Error::without_outcome)?;
             }
         }
     }
@@ -135,44 +139,33 @@ impl FillLeases<'_> {
         self.node.inner.requests.await_health(node, |health| health.state == PeerState::Down).await;
     }
 
-    /// Acquires a free fill lease, provided that neither it nor the key has changed since they were read.
-    /// Otherwise returns `None`.
+    /// Acquires a fill lease, provided that it is free and the key has not changed since it was read. Otherwise returns
+    /// `None`.
     async fn acquire_fill_lease(
         &self,
         key: &Key,
         owner: &str,
-        [before, free]: [&ReadOk; 2],
-        options: FillOptions,
+        found: &ReadOk,
+        ttl: Duration,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
-        let (lease_key, owner, ttl_ms) =
-            (key.fill_lease(), owner.to_owned(), options.lease_ttl.as_millis() as u64);
-        let lock = LockAcquisition { key: lease_key.clone(), owner, ttl_ms, wait_until: options.wait_until };
-        let token = free.version + 1;
-        let watched = vec![(key.clone(), before.unchanged()), (lease_key, free.unchanged())];
-        let result = self.node.write(lock.acquire_command(watched, token)?, deadline).await;
+        let lease =
+            AcquireLock { key: key.fill_lease(), owner: owner.to_owned(), ttl_ms: ttl.as_millis() as u64 };
+        // All clients are the same owner, so without the second condition they would renew each other's lease.
+        let watched = vec![(key.clone(), found.unchanged()), (key.fill_lease(), Condition::Absent)];
         // If the outcome is unknown, the lease simply expires.
-        let result = result.map_err(Error::without_outcome)?;
-        match result.reply {
-            Reply::Many(replies) if matches!(replies[..], [Reply::Written(_)]) => Ok(Some(token)),
-            Reply::Many(_) | Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(None),
-            other => {
-                let detail = format!("internal error: unexpected reply to a fill lease request: {other:?}");
-                Err(Error::of_read(ErrorKind::Internal, detail).group(result.group))
-            }
+        match self.node.locks().write_atomically(watched, vec![Command::AcquireLock(lease)], deadline).await {
+            Ok(WriteOk { reply: Reply::Written(written), .. }) => Ok(Some(written.version)),
+            Ok(other) => Err(refusal(other.reply).without_outcome()),
+            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(None),
+            Err(error) => Err(error.without_outcome()),
         }
     }
 
     /// Stores a fetched value, unless the key has changed or one of its tags has been invalidated since the
     /// token was issued.
-    pub async fn write_filled(&self, mut set: Set, token: FillToken, deadline: Instant) -> Result<WriteOk> {
-        let (key, condition) = (set.key.clone(), Condition::None);
-        if set.content.tags().is_some() {
-            set.condition = Condition::TagsSince(token);
-        }
-        // Release the lease even if the value is rejected.
-        let end = Command::Delete(Delete { key: key.fill_lease(), condition });
-        self.write_with_fill_lease(vec![Command::Set(set), end], &key, token, deadline).await
+    pub async fn write_filled(&self, set: Set, token: FillToken, deadline: Instant) -> Result<WriteOk> {
+        self.write(Fill::value(set, token), deadline).await
     }
 
     /// Deletes a key and caches its absence for `ttl_ms`. With a token, does so only if the key has not
@@ -184,7 +177,7 @@ impl FillLeases<'_> {
         token: Option<FillToken>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.delete_and_mark(key, ABSENT, ttl_ms, token, deadline).await
+        self.write(Fill::marker(key.clone(), Fill::ABSENT, ttl_ms, token), deadline).await
     }
 
     /// Deletes a key, and records for a short time that its origin forbids caching it.
@@ -194,7 +187,7 @@ impl FillLeases<'_> {
         token: FillToken,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.delete_and_mark(key, UNCACHEABLE, UNCACHEABLE_MS, Some(token), deadline).await
+        self.write(Fill::marker(key.clone(), UNCACHEABLE, UNCACHEABLE_MS, Some(token)), deadline).await
     }
 
     /// Returns whether the origin recently forbade caching a key.
@@ -204,61 +197,25 @@ impl FillLeases<'_> {
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
-    async fn delete_and_mark(
-        &self,
-        key: &Key,
-        owner: &str,
-        ttl_ms: u64,
-        token: Option<FillToken>,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        let (owner, wait_until) = (owner.to_owned(), deadline);
-        let absent = LockAcquisition { key: key.fill_lease(), owner, ttl_ms, wait_until };
-        // Use 0 for the marker, because 0 is never issued as a fill token.
-        let marker = absent.set(0)?;
-        let delete = Command::Delete(Delete { key: key.clone(), condition: Condition::None });
-        let both = vec![delete, Command::Set(Set { condition: Condition::None, ..marker })];
-        match token {
-            Some(token) => self.write_with_fill_lease(both, key, token, deadline).await,
-            None => self.node.locks().write_atomically(Vec::new(), both, deadline).await,
-        }
-    }
-
+    /// Ends a fill lease, unless it has ended already.
     pub(crate) async fn release_fill_lease(
         &self,
         key: &Key,
         token: FillToken,
         deadline: Instant,
-    ) -> Result<WriteOk> {
-        let end = Command::Delete(Delete { key: key.fill_lease(), condition: Condition::None });
-        self.write_with_fill_lease(vec![end], key, token, deadline).await
+    ) -> Result<()> {
+        let release = Delete { key: key.fill_lease(), condition: Condition::Version(token) };
+        self.node.write(Command::Delete(release), deadline).await.map(drop)
     }
 
-    async fn write_with_fill_lease(
-        &self,
-        commands: Vec<Command>,
-        key: &Key,
-        token: FillToken,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
-                      too long";
-        let written = self
-            .node
-            .locks()
-            .write_fenced(commands, &Fence { lock: key.fill_lease(), number: token }, deadline)
-            .await;
-        let written = match written {
-            Err(error) if error.kind == ErrorKind::VersionMismatch => {
-                return Err(Error { detail: detail.into(), ..error });
-            }
-            written => written?,
-        };
-        match written.reply {
-            Reply::Rejected(Rejection::VersionMismatch { .. }) => {
-                Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(written.group))
-            }
-            _ => Ok(written),
+    async fn write(&self, fill: Fill, deadline: Instant) -> Result<WriteOk> {
+        let written = self.node.write(Command::Fill(fill), deadline).await?;
+        if matches!(written.reply, Reply::Deleted { .. } | Reply::Rejected(Rejection::VersionMismatch { .. }))
+        {
+            let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
+                          too long";
+            return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(written.group));
         }
+        Ok(written)
     }
 }

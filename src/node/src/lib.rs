@@ -52,9 +52,8 @@ use std::sync::Arc;
 
 pub use blocked_keys::BlockedKeys;
 pub use fill_leases::{FillLease, FillLeases, FillOptions, FillToken};
-pub use idempotency::IdempotencyKey;
 pub use import::ImportCounts;
-pub use locks::{Fence, LOCK_PREFIX, LockAcquisition, LockInfo, LockResult, Locks, is_lock_value, lock_key};
+pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, Locks, lock_key};
 pub use meta_group::functions::Functions;
 pub use meta_group::namespaces::{KnownNames, Namespaces};
 pub use meta_group::scripts::Scripts;

@@ -28,8 +28,6 @@ pub const ORIGIN_FAILURES_MAX: u32 = 5;
 pub const ORIGIN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// Maximum time for which an origin's circuit breaker stays open.
 pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Maximum length of an idempotency key, in bytes.
-pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// The bytes of Pub/Sub messages that a node keeps for a peer that is down or slow. If it drops more, the peer disconnects
 /// its subscribers.
 pub const BROADCAST_BACKLOG_BYTES_MAX: usize = 32 << 20;
@@ -249,8 +247,6 @@ pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 pub const TOKENS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a node without a token registry requests it again.
 pub const TOKENS_RETRY: Duration = Duration::from_millis(100);
-/// The longest name of a lock's owner, in bytes.
-pub const LOCK_OWNER_BYTES_MAX: usize = 256;
 /// How long the tombstone of a key deleted by a mirrored cluster is retained.
 pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum attempts to read or merge mirrored keys that are modified concurrently.

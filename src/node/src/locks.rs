@@ -13,25 +13,14 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_state::command::{
-    Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn,
+    AcquireLock, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };
 use quorate_state::map::ValuePart;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::errors::nothing_written;
 use crate::limits::WATCH_PROGRESS_DEFAULT;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
-
-/// The prefix of every lock's key. Other keys may have it too; see [`is_lock_value`].
-pub const LOCK_PREFIX: &[u8] = b"lock:";
-
-/// The value of a lock's key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct LockValue {
-    owner: String,
-    fence: u64,
-}
 
 /// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +31,7 @@ pub struct LockInfo {
     pub fence: u64,
     /// The lock's remaining TTL in ms.
     pub expires_in_ms: u64,
-    version: u64,
+    pub(crate) version: u64,
 }
 
 /// The result of trying to acquire a lock.
@@ -82,16 +71,7 @@ pub struct Fence {
 /// # Errors
 /// If the name is empty or too long.
 pub fn lock_key(namespace: NamespaceId, name: &[u8]) -> Result<Key> {
-    let bad = |detail: String| Error::not_applied(ErrorKind::BadKey, detail);
-    if name.is_empty() {
-        return Err(bad("a lock needs a name".into()));
-    }
-    Key::new(namespace, &[LOCK_PREFIX, name].concat()).map_err(|error| bad(error.to_string()))
-}
-
-/// Returns whether this is the value of a lock's key.
-pub fn is_lock_value(value: &[u8]) -> bool {
-    serde_json::from_slice::<LockValue>(value).is_ok()
+    Key::lock(namespace, name).map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))
 }
 
 /// The locks of a cluster, as seen through one node.
@@ -103,52 +83,41 @@ pub struct Locks<'a> {
 impl Locks<'_> {
     /// Acquires a lock, or extends it for its current owner.
     pub async fn acquire(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
+        let LockAcquisition { key, owner, ttl_ms, wait_until } = request.clone();
+        let acquire = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
         let mut watcher = None;
         loop {
-            let (found, current) = self.read_lock(&request.key, deadline).await?;
-            let (command, fence) = match current {
-                None => {
-                    // The transaction succeeds only if the lock has stayed free since this version, so no
-                    // earlier owner had this token.
-                    let fence = found.version + 1;
-                    (request.acquire_command(vec![(request.key.clone(), found.unchanged())], fence)?, fence)
+            let WriteOk { group, time_ms, reply } = self.node.write(acquire.clone(), deadline).await?;
+            let mut current = match reply {
+                Reply::Written(written) => {
+                    let value = written.value.unwrap_or_default();
+                    let lock = LockInfo::parse(&value, written.version, written.deadline, time_ms)?;
+                    return Ok(LockResult::Acquired(lock));
                 }
-                Some(current) if current.owner == request.owner => {
-                    (request.extend_command(&current), current.fence)
+                Reply::Found(Some(entry)) => {
+                    LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms)?
                 }
-                Some(current) if Instant::now() >= request.wait_until => {
+                other => return Err(refusal(other).group(group)),
+            };
+            // Waiters only read until the lock is free, so that each renewal does not cost a write for each of them.
+            while current.owner != request.owner {
+                if Instant::now() >= wait_until {
                     return Ok(LockResult::Busy(current));
                 }
-                Some(current) => {
-                    self.await_lock(&mut watcher, &request.key, current.free_by(request.wait_until)).await;
-                    continue;
-                }
-            };
-            let result = self.node.write(command, deadline).await?;
-            if let Some(Reply::Written(written)) = single(result.reply, result.group)? {
-                let expires_in_ms = written.deadline.map_or(u64::MAX, |at| at.saturating_sub(result.time_ms));
-                let owner = request.owner.clone();
-                return Ok(LockResult::Acquired(LockInfo {
-                    owner,
-                    fence,
-                    expires_in_ms,
-                    version: written.version,
-                }));
+                self.await_lock(&mut watcher, &request.key, current.free_by(wait_until)).await;
+                let (_, Some(next)) = self.read_lock(&request.key, deadline).await? else { break };
+                current = next;
             }
         }
     }
 
     /// Releases a lock. Returns whether `owner` had it.
     pub async fn release(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
-        loop {
-            let (_, current) = self.read_lock(key, deadline).await?;
-            let Some(current) = current.filter(|current| current.owner == owner) else { return Ok(false) };
-            let condition = Condition::Version(current.version);
-            let result =
-                self.node.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
-            if single(result.reply, result.group)?.is_some() {
-                return Ok(true);
-            }
+        let release = ReleaseLock { key: key.clone(), owner: owner.to_owned() };
+        let result = self.node.write(Command::ReleaseLock(release), deadline).await?;
+        match result.reply {
+            Reply::Deleted { deleted, .. } => Ok(deleted),
+            other => Err(refusal(other).group(result.group)),
         }
     }
 
@@ -221,12 +190,8 @@ impl Locks<'_> {
         };
         let found = found.unwrap_or_else(none).map_err(nothing_written)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
-        let Ok(LockValue { owner, fence }) = serde_json::from_slice(&entry.value) else {
-            let detail = "the lock's key contains a value that is not a lock";
-            return Err(Error::not_applied(ErrorKind::InvalidValue, detail).group(found.group));
-        };
-        let expires_in_ms = entry.deadline.map_or(u64::MAX, |at| at.saturating_sub(found.time_ms));
-        let current = LockInfo { owner, fence, expires_in_ms, version: entry.version };
+        let current = LockInfo::parse(&entry.value, entry.version, entry.deadline, found.time_ms)
+            .map_err(|error| error.group(found.group))?;
         Ok((found, Some(current)))
     }
 
@@ -248,6 +213,13 @@ impl Locks<'_> {
 }
 
 impl LockInfo {
+    fn parse(value: &[u8], version: u64, deadline: Option<u64>, now_ms: u64) -> Result<Self> {
+        let LockValue { owner, fence } =
+            LockValue::parse(value).map_err(|rejection| refusal(Reply::Rejected(rejection)))?;
+        let expires_in_ms = deadline.map_or(u64::MAX, |at| at.saturating_sub(now_ms));
+        Ok(Self { owner, fence, expires_in_ms, version })
+    }
+
     pub(crate) fn free_by(&self, until: Instant) -> Instant {
         let expires = Instant::now().checked_add(Duration::from_millis(self.expires_in_ms.saturating_add(1)));
         expires.map_or(until, |expires| expires.min(until))
@@ -259,39 +231,13 @@ impl LockInfo {
     }
 }
 
-impl LockAcquisition {
-    /// Returns the command that acquires the lock if the watched keys, which include the lock's own, are
-    /// unchanged.
-    pub(crate) fn acquire_command(&self, watched: Vec<(Key, Condition)>, fence: u64) -> Result<Command> {
-        Ok(Command::Txn(Txn::new(watched, vec![Command::Set(self.set(fence)?)])))
-    }
-
-    pub(crate) fn set(&self, fence: u64) -> Result<Set> {
-        let value = serde_json::to_vec(&LockValue { owner: self.owner.clone(), fence })
-            .map_err(|error| Error::not_applied(ErrorKind::Internal, error.to_string()))?;
-        // The condition marks the key as a lock, which makes the store evict it last.
-        let (condition, expiry) = (Condition::Absent, Expiry::AfterMs(self.ttl_ms));
-        let (key, content) = (self.key.clone(), Content::Json);
-        Ok(Set { key, value: value.into(), content, expiry, condition })
-    }
-
-    fn extend_command(&self, current: &LockInfo) -> Command {
-        let condition = Condition::Version(current.version);
-        Command::Touch(Touch { key: self.key.clone(), ttl_ms: self.ttl_ms, condition })
-    }
-}
-
-/// Returns the reply to a lock update, or `None` if the lock has changed since it was read.
-fn single(reply: Reply, group: quorate_base::GroupId) -> Result<Option<Reply>> {
-    let reply = match reply {
-        Reply::Many(replies) => replies.into_iter().next().unwrap_or(Reply::Done),
-        reply => reply,
-    };
+/// Returns the error for a reply that a command on a lock gets only if its key contains another value.
+pub(crate) fn refusal(reply: Reply) -> Error {
     match reply {
-        Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Missing) => Ok(None),
-        Reply::Rejected(rejection) => {
-            Err(Error::not_applied(ErrorKind::Internal, rejection.to_string()).group(group))
-        }
-        reply => Ok(Some(reply)),
+        Reply::Rejected(rejection) => Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()),
+        other => Error::unknown(
+            ErrorKind::Internal,
+            format!("internal error: unexpected reply for a lock: {other:?}"),
+        ),
     }
 }

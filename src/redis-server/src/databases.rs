@@ -27,7 +27,7 @@ pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: Namespac
     Err(Value::err(format_args!("database {selected} was deleted; SELECT another database")))
 }
 
-/// Plans a data command, and checks the destination database of `MOVE` and `COPY`.
+/// Plans a data command, and checks the destination database of `MOVE` and `COPY`, and the groups of `CACHE.ONCE`.
 pub(crate) fn plan(
     node: &ClusterNode,
     command: &DataCommand,
@@ -36,7 +36,12 @@ pub(crate) fn plan(
 ) -> Result<Plan, Value> {
     let plan = command.plan(context, arguments)?;
     if let Plan::Write { commands, .. } = &plan {
-        let destination = match commands.first() {
+        let mut first = commands.first();
+        if let Some(once @ Command::Idempotent(_)) = first {
+            node.check_idempotent(once)?;
+            first = once.nested().next();
+        }
+        let destination = match first {
             Some(Command::Rename(rename)) => rename.to.namespace(),
             Some(Command::Copy(copy)) => copy.to.namespace(),
             _ => context.namespace,

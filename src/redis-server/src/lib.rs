@@ -43,6 +43,7 @@ mod session;
 mod shares;
 mod tracking;
 mod transaction;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

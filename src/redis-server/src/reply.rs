@@ -93,7 +93,8 @@ mod tests {
 
     #[track_caller]
     fn assert_outcome(results: &[Result<WriteOk>], expected: Option<Outcome>) {
-        let context = Context { namespace: 0, databases: 1, value_bytes_max: 1, wall_ms: 0, seed: 0 };
+        let context =
+            Context { namespace: 0, databases: 1, value_bytes_max: 1, wall_ms: 0, seed: 0, caller: 0 };
         let builder = WriteReplyBuilder::new(|_, _| Value::Simple("OK"));
         let outcome = match write_reply(&context, results.iter().cloned(), builder) {
             Value::Error(text) if text.starts_with("UNKNOWN") => Some(Outcome::Unknown),

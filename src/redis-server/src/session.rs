@@ -217,7 +217,8 @@ impl Session {
         };
         let wall_ms = clock::wall_ms();
         let seed = random::bits64();
-        Context { namespace, databases, value_bytes_max, wall_ms, seed }
+        let caller = self.grant.as_ref().map_or(0, |grant| grant.number());
+        Context { namespace, databases, value_bytes_max, wall_ms, seed, caller }
     }
 
     pub(crate) fn select(&mut self, namespace: NamespaceId) {

@@ -340,6 +340,7 @@ fn plan_one(
         Ok(Plan::Write { commands: own, builder }) => {
             QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder)
         }
+        Ok(Plan::Wait(_)) => QueuedReply::Ready(errors::not_in_transaction()),
         Ok(Plan::Steps(_) | Plan::Pop(..) | Plan::Keyspace(_)) => QueuedReply::Steps,
     }
 }
@@ -349,7 +350,11 @@ pub(crate) fn spans_slots(command: &Command) -> bool {
 }
 
 fn has_conditions(command: &Command) -> bool {
-    matches!(command, Command::Txn(txn) if !txn.watched.is_empty())
+    match command {
+        Command::Txn(txn) => !txn.watched.is_empty(),
+        // Replicas could not decode a transaction that contains such a command.
+        other => !other.can_be_nested(),
+    }
 }
 
 /// Appends a command, flattening a nested transaction. For a transaction, returns its number of commands.

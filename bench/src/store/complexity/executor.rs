@@ -29,6 +29,7 @@ impl Executor {
             value_bytes_max: VALUE_BYTES_CEILING,
             wall_ms: WALL_MS,
             seed: 0,
+            caller: 0,
         };
         Self { map: TtlMap::owning_all(), context }
     }
@@ -85,6 +86,7 @@ impl Executor {
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }
+            Plan::Wait(_) => Value::err("the command needs a node"),
             Plan::Keyspace(operation) => Value::count(self.on_keyspace(&operation)),
         }
     }
@@ -159,13 +161,16 @@ impl Executor {
             Plan::Read { keys, part, .. } => keys.into_iter().map(|key| get((key, part.clone()))).collect(),
             Plan::ReadEach { reads, .. } => reads.into_iter().map(get).collect(),
             Plan::Write { commands, .. } if commands.iter().any(Command::may_be_too_costly) => Vec::new(),
+            Plan::Write { commands, .. } if matches!(commands[..], [Command::Idempotent(_)]) => Vec::new(),
             Plan::Write { commands, .. } => commands
                 .into_iter()
                 .flat_map(
                     |command| if let Command::Txn(txn) = command { txn.commands } else { vec![command] },
                 )
                 .collect(),
-            Plan::Immediate(_) | Plan::Pop(..) | Plan::Steps(_) | Plan::Keyspace(_) => Vec::new(),
+            Plan::Immediate(_) | Plan::Pop(..) | Plan::Steps(_) | Plan::Keyspace(_) | Plan::Wait(_) => {
+                Vec::new()
+            }
         }
     }
 

@@ -47,5 +47,5 @@ fn corruption_is_detected_on_read() {
     let corrupt = (0..100).filter(|&nth| disk.corrupt(nth)).count();
     assert!(corrupt > 1, "both the chunk and its record are corrupted");
     assert!(current(&store, 1).read_chunk(0).unwrap_err().is_corruption());
-    assert_eq!(SnapshotStore::open_simulated(&disk.crashed()).unwrap().groups(), []);
+    assert_eq!(SnapshotStore::open_simulated(&disk.crashed()).unwrap().groups(), [0u32; 0]);
 }

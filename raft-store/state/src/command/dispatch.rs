@@ -7,7 +7,7 @@ use quorate_base::slot::Slot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
+use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply, Set};
 use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
 
@@ -284,6 +284,16 @@ impl Command {
             // A command that adds elements returns only a number or an id.
             Self::OnCollection(_) => self.own_growth() != Growth::Data,
             _ => self.nested().any(Self::may_return_data),
+        }
+    }
+
+    /// Returns the write of a whole value that the command is or contains, excluding nested commands.
+    pub fn as_set(&self) -> Option<&Set> {
+        match self {
+            Self::Set(set) => Some(set),
+            Self::CompareAndSet(compare) => Some(&compare.set),
+            Self::Fill(fill) => Some(&fill.set),
+            _ => None,
         }
     }
 

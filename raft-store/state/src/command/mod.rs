@@ -23,12 +23,14 @@ mod delete;
 mod dispatch;
 mod expire;
 mod expiry_option;
+mod fill;
 mod get;
 mod hyperloglog;
 mod idempotency;
 mod if_then_else;
 mod incr;
 mod invalidate;
+mod lock;
 mod migration;
 mod move_element;
 mod move_member;
@@ -68,12 +70,14 @@ pub use dispatch::Access;
 use dispatch::{CommandCodec, CommandKind, commands};
 pub use expire::{Expire, ExpireCondition, Persist, SetTtlPolicies, Touch};
 pub use expiry_option::Expiry;
+pub use fill::Fill;
 pub use get::Get;
 pub use hyperloglog::{PfAdd, PfMerge};
 pub use idempotency::Idempotent;
 pub use if_then_else::Branch;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
+pub use lock::{AcquireLock, LockValue, ReleaseLock};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
@@ -193,6 +197,12 @@ commands! {
     PurgeInvalidations,
     /// Execute a request with an idempotency key, and store its reply for retries.
     Idempotent,
+    /// Acquire or renew a distributed lock.
+    AcquireLock,
+    /// Release a distributed lock.
+    ReleaseLock,
+    /// Store the result of a fetch under a fill lease.
+    Fill,
     /// Import entries from a backup or another store.
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.

@@ -64,6 +64,7 @@ impl Command {
                 let set = set.compressed(threshold)?;
                 Some(Self::CompareAndSet(CompareAndSet { only: only.clone(), set: Box::new(set) }))
             }
+            Self::Fill(fill) => fill.set.compressed(threshold).map(|set| Self::Fill(fill.with_set(set))),
             Self::Txn(txn) => {
                 let commands = all_compressed(&txn.commands, threshold)?;
                 Some(Self::Txn(Txn { watched: txn.watched.clone(), commands, ..*txn }))

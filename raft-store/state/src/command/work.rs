@@ -10,7 +10,7 @@ use quorate_base::limits::{
     COMMAND_WORK_BYTES_MAX, DECIMAL_WORK_BYTES, ELEMENT_WORK_BYTES, VALUE_BYTES_CEILING, WORK_BYTES_MAX,
 };
 
-use super::{Command, CompareAndSet, Content, Growth, Rejection, Set};
+use super::{Command, Content, Growth, Rejection, Set};
 use crate::collection::CollectionCall;
 use crate::hyperloglog::REGISTERS;
 use crate::map::{TtlMap, ValuePart};
@@ -47,15 +47,13 @@ impl Command {
     /// Returns by how much the command can lengthen a pass over the values that it writes.
     fn added_scan_bytes(&self, scan_bytes: impl Fn(&Key) -> usize) -> usize {
         match self {
-            Self::Set(set) => stored_scan_bytes(set),
-            Self::CompareAndSet(CompareAndSet { set, .. }) => stored_scan_bytes(set),
             Self::Rename(rename) => scan_bytes(&rename.from),
             Self::Copy(copy) => scan_bytes(&copy.from),
             Self::OnCollection(on) if self.growth() == Growth::Data => added_by(&on.call),
             // However long the element is, a search compares no more bytes of it than its own argument has.
             Self::MoveElement(_) | Self::MoveMember(_) => ELEMENT_WORK_BYTES,
             Self::Store(_) => COMMAND_WORK_BYTES_MAX,
-            _ => 0,
+            _ => self.as_set().map_or(0, stored_scan_bytes),
         }
     }
 }

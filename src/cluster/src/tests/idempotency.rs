@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::join;
 use quorate_common::error::{ErrorKind, Result};
-use quorate_node::{IdempotencyKey, WriteOk};
+use quorate_common::idempotency::IdempotencyKey;
+use quorate_node::WriteOk;
 use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
 
 use super::fakes::{key, within};
@@ -18,7 +19,7 @@ fn incr(name: &str, by: i64) -> Command {
 }
 
 async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
-    let request = IdempotencyKey { caller: String::new(), name: name.into(), arguments: None };
+    let request = IdempotencyKey { caller: 0, name: name.into(), arguments: None };
     cluster.at(node).write_idempotent(command, &request, within(LONG)).await
 }
 

@@ -1,5 +1,7 @@
 //! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use quorate_base::integer::parse_integer;
 use quorate_base::key::{Key, check_user_key};
@@ -73,6 +75,12 @@ pub(super) fn value(context: &Context, arg: &Bytes) -> Result<Bytes, Value> {
 /// Parses an integer as Redis does, or returns Redis's error.
 pub(super) fn integer(arg: &[u8]) -> Result<i64, Value> {
     parse_integer(arg).ok_or_else(|| Value::err("value is not an integer or out of range"))
+}
+
+/// Like [`integer`], with the same error for a number outside `range`.
+pub(super) fn integer_in(arg: &[u8], range: RangeInclusive<u64>) -> Result<u64, Value> {
+    let number = u64::try_from(integer(arg)?).ok();
+    number.filter(|number| range.contains(number)).ok_or_else(|| rejected(&Rejection::NotANumber))
 }
 
 /// Parses an integer that Redis keeps in 32 bits, such as the number of a database, or returns Redis's error.

@@ -10,6 +10,7 @@ pub mod args;
 mod atomic_plan;
 mod bitfield;
 mod bitmap;
+pub mod cache;
 pub mod collections;
 mod dump;
 mod expire;
@@ -21,6 +22,7 @@ mod incr;
 pub mod keys;
 pub mod keyspace;
 mod lcs;
+mod locks;
 mod memory;
 mod mset;
 mod object;
@@ -50,6 +52,8 @@ const FAMILIES: &[&[DataCommand]] = &[
     object::COMMANDS,
     dump::COMMANDS,
     keyspace::COMMANDS,
+    cache::COMMANDS,
+    locks::COMMANDS,
 ];
 
 /// Returns every data command.

@@ -59,9 +59,7 @@ pub enum Property {
     /// The command is exempt from the argument limit of server commands, because its cost is linear in the
     /// number of arguments.
     UnlimitedArgs,
-    /// A server command that may change keys, all of which are among its arguments.
-    WritesNamedKeys,
-    /// A server command that may change any key.
+    /// The command may change keys that are not among its arguments.
     WritesAnyKey,
     /// The command may write to another database than the selected one.
     WritesOtherDatabase,

@@ -62,13 +62,15 @@ impl Evictor {
         let stored_slots = map.stored_slot_count() as u64;
         for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
             // A `Set` of a staged value needs no more memory, but adds the value to the namespace.
-            let adds_data = command.growth() == Growth::Data || matches!(command, Command::Set(_));
+            let adds_data = command.growth_on(map) == Growth::Data || matches!(command, Command::Set(_));
             if !adds_data || command.nested().next().is_some() {
                 continue;
             }
             let imported = if let Command::Import(import) = command { &import.keys[..] } else { &[] };
             let imported = imported.iter().filter(|copied| copied.entry.is_some()).map(|copied| &copied.key);
-            let mut written = command.written_keys().chain(imported);
+            // The marker for an absent key is stored in another namespace, and its key is only deleted.
+            let is_stored = |key: &&Key| command.as_set().is_none_or(|set| set.key == **key);
+            let mut written = command.written_keys().filter(is_stored).chain(imported);
             if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, stored_slots, &stuck)) {
                 return Some(reason);
             }

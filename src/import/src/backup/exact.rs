@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_base::key::LOCK_PREFIX;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_cli_base::api_client::write_failed;
 use quorate_cli_base::error::{Exit, Failure};
@@ -15,7 +16,7 @@ use quorate_cli_base::text_format::{Table, plural};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::functions::owner_of;
-use quorate_node::{LOCK_PREFIX, is_lock_value};
+use quorate_state::command::LockValue;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::dump_libraries;
 use serde::Serialize;
@@ -207,7 +208,8 @@ impl ExactRestore<'_> {
             }
             let entries = self.target.entries(namespace, &documents, true).await?;
             for (name, entry) in documents.into_iter().zip(entries) {
-                if entry.is_some_and(|entry| !is_lock_value(entry["value"].to_string().as_bytes())) {
+                if entry.is_some_and(|entry| LockValue::parse(entry["value"].to_string().as_bytes()).is_err())
+                {
                     others.push(name);
                 }
             }
@@ -241,5 +243,5 @@ pub(crate) fn is_lock(copied: &CopiedKey) -> bool {
         return false;
     }
     let entry = copied.entry.clone().and_then(|entry| entry.decompressed().ok());
-    entry.is_some_and(|entry| is_lock_value(&entry.value))
+    entry.is_some_and(|entry| LockValue::parse(&entry.value).is_ok())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::key::{Key, NamespaceId};
+use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_state::command::{Access, Command};
 
 use super::{Denied, Digest, Rule, Token, Verb};
@@ -38,6 +38,12 @@ impl Grant {
         self.rules.is_none()
     }
 
+    /// Returns a hash of the token's id, which is the same on all nodes and never 0. The server chooses ids at random, so
+    /// a client cannot cause a collision.
+    pub fn number(&self) -> u64 {
+        self.id.bytes().fold(0, |hash: u64, byte| hash.wrapping_mul(257).wrapping_add(byte.into())).max(1)
+    }
+
     /// Returns whether the token has expired.
     pub fn is_expired(&self, wall_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= wall_ms)
@@ -48,9 +54,9 @@ impl Grant {
         self.any(|rule| rule.covers(verb, namespace, prefix))
     }
 
-    /// Returns whether `verb` is allowed on a key.
+    /// Returns whether `verb` is allowed on a key. A fill lease has the permissions of its key.
     pub fn allows_key(&self, verb: Verb, key: &Key) -> bool {
-        self.allows(verb, key.namespace(), key.user_key())
+        self.allows(verb, key.namespace() & !FILL_LEASES, key.user_key())
     }
 
     /// Returns whether a cluster-level verb (`admin` or `metrics`) is allowed.
@@ -83,6 +89,14 @@ impl Caller {
         match self {
             Self::Granted(grant) => &grant.id,
             Self::Trusted => "",
+        }
+    }
+
+    /// Returns the [number](Grant::number) of the caller's token, or 0 if authentication is disabled.
+    pub fn number(&self) -> u64 {
+        match self {
+            Self::Granted(grant) => grant.number(),
+            Self::Trusted => 0,
         }
     }
 
@@ -176,7 +190,7 @@ fn permits(grant: &Grant, command: &Command) -> bool {
     let compared = command.compared().iter().all(|(key, _)| match command {
         // Comparing a version reveals almost nothing about the key, so permission to read or to write is
         // enough.
-        Command::Txn(_) => read(key) || write(key),
+        Command::Txn(_) | Command::Idempotent(_) => read(key) || write(key),
         _ => read(key),
     });
     own && compared && command.nested().all(|nested| permits(grant, nested))

@@ -182,8 +182,12 @@ impl ReadThrough<'_> {
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         let owner = self.node.id().to_string();
         loop {
-            let (found, lease) =
-                self.node.fill_leases().read_or_fill_as(&owner, read.clone(), options, deadline).await?;
+            let found = self.node.read(read.clone(), deadline).await?;
+            let (found, lease) = self
+                .node
+                .fill_leases()
+                .fill_unless_fresh(&owner, key, Some(found), options, deadline)
+                .await?;
             match lease {
                 FillLease::Granted(token) => {
                     let (node, key) = (self.node.clone(), key.clone());

@@ -106,8 +106,9 @@ impl Requests {
         let allowed =
             if used - limit < limit / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
         let has_script_reserve = used - limit < limit / MEMORY_SCRIPT_RESERVE_DIVISOR;
-        let is_allowed =
-            |command: &Command| command.growth() <= allowed || has_script_reserve && command.allows_oom();
+        let is_allowed = |command: &Command| {
+            command.growth_on(&replica.map().read()) <= allowed || has_script_reserve && command.allows_oom()
+        };
         let commands = decode_commands(batch.commands.clone(), batch.count as usize);
         if commands.is_ok_and(|commands| commands.iter().all(is_allowed)) {
             return Ok(());
@@ -132,12 +133,7 @@ impl Requests {
         let mut memory_max = self.memory_max.lock().clone();
         memory_max.insert(self.id, self.config.memory_max);
         let Some(share) = group_quota(&metadata, &memory_max, group) else { return Ok(()) };
-        for command in command.nested().chain([command]) {
-            let set = match command {
-                Command::Set(set) => set,
-                Command::CompareAndSet(compare) => &compare.set,
-                _ => continue,
-            };
+        for set in command.nested().chain([command]).filter_map(Command::as_set) {
             let bytes = set.value.len() as u64;
             let has_ttl = !matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep);
             if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(has_ttl) {

@@ -25,6 +25,8 @@ const WORST_CALLS: &str = "
     pttl string; randomkey; rename string new; renamenx string new; restore new 0 x; scan 0 count 1000000000
     sort list alpha [get #] store new; sort_ro list alpha [get #]; touch [string]; ttl string; type string; unlink [string]
     dbsize; flushall; flushdb; memory usage string; pfadd new x; pfcount [new]; pfmerge new [new]
+    cache.get string; cache.set new x; cache.absent string px 9000; cache.once r getset string x
+    lock.acquire job owner 9000; lock.release job owner
     geoadd zset 0 0 x; geodist zset x x; geohash zset [x]; geopos zset [x]; georadius zset 0 0 99999 km withcoord
     georadius_ro zset 0 0 99999 km; georadiusbymember zset x 99999 km; georadiusbymember_ro zset x 99999 km
     geosearch zset fromlonlat 0 0 byradius 99999 km; geosearchstore new zset fromlonlat 0 0 byradius 99999 km

@@ -12,7 +12,7 @@ use permissions::MissingPermission;
 pub(crate) use permissions::{may_inspect, may_subscribe};
 use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, KeyspaceOp, Plan};
+use quorate_commands::plan::{Context, KeyspaceOp, Plan, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_net::auth::{Authenticator, Caller, Denied, Grant, GuardedProtocol, Now, Verb};
 use quorate_state::map::KeyRef;
@@ -132,6 +132,11 @@ pub(crate) fn check_plan(
         }
         Plan::Write { commands, .. } => commands.iter().try_for_each(|command| caller.check_command(command)),
         Plan::Pop(takes, _) => takes.iter().try_for_each(|take| caller.check_command(&take.command)),
+        Plan::Wait(WaitPlan::Lock(lock, _)) => caller.check_key(Verb::Write, &lock.key),
+        // A fill lease makes other clients wait, so acquiring one needs write permission.
+        Plan::Wait(WaitPlan::Fill(fill)) => {
+            caller.check_key(Verb::Read, &fill.key).and_then(|()| caller.check_key(Verb::Write, &fill.key))
+        }
         Plan::Keyspace(keyspace) => check_keyspace(caller, context, keyspace),
     };
     decision.map_err(|denied| {

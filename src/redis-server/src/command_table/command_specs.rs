@@ -1,7 +1,7 @@
 //! The rows of the command table for connection and server commands. A row without `needs` requires `admin`.
 
 use quorate_commands::commands::spec::Property::{
-    BypassesQueue, NoMulti, Stateful, SubscriberMode, UnlimitedArgs, WritesAnyKey, WritesNamedKeys,
+    BypassesQueue, NoMulti, Stateful, SubscriberMode, UnlimitedArgs, WritesAnyKey,
 };
 use quorate_commands::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property, Spec};
 
@@ -17,11 +17,6 @@ pub(super) const fn server_spec(
     summary: &'static str,
 ) -> Spec {
     Spec::new(group, name, arity, NO_FLAGS, KeyPositions::NONE).docs(since, "O(1)", summary)
-}
-
-/// Describes a command that is a Quorate extension. They all operate on keys.
-const fn extension_spec(group: &'static str, name: &'static str, arity: i32, summary: &'static str) -> Spec {
-    server_spec(group, name, arity, "", summary).needs(Permission::Data)
 }
 
 const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str) -> Spec {
@@ -58,62 +53,13 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Auth,
     ),
     (
-        extension_spec(
-            "cache",
-            "cache.absent",
-            -4,
-            "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL \
-             token]`.",
-        )
-        .with(&[WritesNamedKeys])
-        .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
-        ServerCommand::CacheAbsent,
-    ),
-    (
-        extension_spec(
-            "cache",
-            "cache.get",
-            -2,
-            "Read a key, or acquire the fill lease to fetch it from the origin: `key [FILL ms \
-             [WAIT ms] [REFRESH ms]]`.",
-        )
-        .with(&[NoMulti])
-        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/read-through.md`."),
-        ServerCommand::CacheGet,
-    ),
-    (
-        extension_spec(
-            "cache",
-            "cache.invalidate",
-            -3,
-            "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.",
-        )
-        .with(&[UnlimitedArgs, WritesAnyKey])
-        .differs("Not in Redis. Its cost does not depend on the number of keys."),
+        // Cluster clients need a key to choose a node, so the first tag or the prefix stands in for one.
+        Spec::new("cache", "cache.invalidate", -3, NO_FLAGS, KeyPositions::SECOND)
+            .docs("", "O(1)", "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.")
+            .needs(Permission::Data)
+            .with(&[UnlimitedArgs, WritesAnyKey])
+            .differs("Not in Redis. Its cost does not depend on the number of keys."),
         ServerCommand::CacheInvalidate,
-    ),
-    (
-        extension_spec(
-            "cache",
-            "cache.once",
-            -3,
-            "Execute a command at most once per idempotency key: `name command …`.",
-        )
-        .with(&[UnlimitedArgs, WritesNamedKeys])
-        .differs("Not in Redis. Accepts simple write commands, not scripts."),
-        ServerCommand::CacheOnce,
-    ),
-    (
-        extension_spec(
-            "cache",
-            "cache.set",
-            -3,
-            "Store a value fetched from the origin: `key value [PX ms] [FILL token] [TAGS count \
-             tag …]`.",
-        )
-        .with(&[NoMulti, WritesNamedKeys])
-        .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
-        ServerCommand::CacheSet,
     ),
     (
         server_spec("connection", "client", -2, "2.4.0", "Inspect and configure client connections.")
@@ -213,24 +159,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
              latency of the whole batch.",
             ),
         ServerCommand::Info,
-    ),
-    (
-        extension_spec(
-            "locks",
-            "lock.acquire",
-            -4,
-            "Acquire or renew a lock: `name owner ms [WAIT ms]`. Returns its fencing token, or \
-             null.",
-        )
-        .with(&[NoMulti, WritesAnyKey])
-        .differs("Not in Redis. See `docs/guides/locks.md`."),
-        ServerCommand::LockAcquire,
-    ),
-    (
-        extension_spec("locks", "lock.release", 3, "Release a lock: `name owner`.")
-            .with(&[NoMulti, WritesAnyKey])
-            .differs("Not in Redis."),
-        ServerCommand::LockRelease,
     ),
     (
         server_spec("server", "monitor", 1, "1.0.0", "Stream the commands that this node receives.")

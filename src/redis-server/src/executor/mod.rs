@@ -24,7 +24,7 @@ use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WaitPlan, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::config::Consistency;
@@ -53,7 +53,7 @@ use crate::limits::{
 use crate::reply::{read_reply, write_reply};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, Session};
-use crate::{RespShared, acl, command_table, transaction};
+use crate::{RespShared, acl, command_table, transaction, waiting};
 
 /// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
 /// executed alone.
@@ -65,6 +65,7 @@ enum PreparedCommand {
     Write(Few<Command>, WriteReplyBuilder),
     Server(ServerCommand),
     Keyspace(KeyspaceOp),
+    Wait(WaitPlan),
     /// A multi-step command, which is executed like a script.
     Steps(&'static DataCommand),
     /// A write with source keys. If it is too costly for the log, it is executed like a script, and later commands
@@ -253,6 +254,13 @@ impl Executor<'_> {
                 {
                     run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
                 }
+                // A miss ends the run, so no write may follow this read.
+                PreparedCommand::Wait(WaitPlan::Fill(fill)) if run.writes.is_empty() => {
+                    run.is_read_only = true;
+                    let read = self.read(fill.key.clone(), ValuePart::Full);
+                    run.fills.insert(run.steps.len(), fill);
+                    run.push_read(row, [read].into_iter(), waiting::hit_reply());
+                }
                 PreparedCommand::Write(..) if run.is_read_only => break,
                 PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
                     run.needs_replies |= !has(Property::AsyncAck);
@@ -365,6 +373,20 @@ impl Executor<'_> {
                         self.resume_after(completed);
                         return completed;
                     };
+                    if let (Some(fill), [Ok(first)]) = (run.fills.remove(&completed), results)
+                        && !first.is_fresh(fill.refresh)
+                    {
+                        let filled = waiting::run(self.node, WaitPlan::Fill(fill), Some(first.clone()));
+                        // The later reads are repeated, because they must not return older values than this one.
+                        drop(found);
+                        let reply = Box::pin(filled).await.unwrap_or_else(Value::from);
+                        self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
+                        self.send_reply(reply, true, out).await;
+                        if completed + 1 < commands {
+                            self.resume_after(completed);
+                        }
+                        return completed + 1;
+                    }
                     if BuildCost::of_results(results) != BuildCost::Light {
                         let results: Vec<_> = found.by_ref().take(count).collect();
                         // The later reads are repeated, so that their results do not wait for a slow client.

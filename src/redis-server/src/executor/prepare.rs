@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_commands::commands::collections::block_timeout;
 use quorate_commands::commands::spec::{DataCommand, Permission, Property};
+use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
@@ -152,7 +153,10 @@ impl Executor<'_> {
 
     /// Queues a data command, unless the caller lacks permission for it. As in Redis, other errors are
     /// reported by `EXEC`.
-    fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
+    fn queue_data(&mut self, command: &'static DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
+        if let Some(error) = server::transaction_rejection(&command.spec, &frame[1..]) {
+            return Err(error);
+        }
         // The worker thread checks the permission when it plans the command.
         if is_slow_to_plan(&command.spec, &frame[1..]) {
             return self.queue(frame);
@@ -161,6 +165,9 @@ impl Executor<'_> {
         let plan = command.plan(&context, &frame[1..]);
         if let Ok(plan) = &plan {
             acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &context, plan)?;
+        }
+        if let Ok(Plan::Wait(_)) = plan {
+            return Err(errors::not_in_transaction());
         }
         self.queue(frame)
     }
@@ -191,6 +198,7 @@ impl Executor<'_> {
             Plan::Write { commands, builder } => PreparedCommand::Write(commands, builder),
             Plan::Keyspace(keyspace) => PreparedCommand::Keyspace(keyspace),
             Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
+            Plan::Wait(wait) => PreparedCommand::Wait(wait),
             Plan::Steps(_) => PreparedCommand::Steps(command),
         })
     }
@@ -202,11 +210,7 @@ fn write_scope(entry: &CommandEntry) -> WriteScope {
         CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,
         CommandKind::Data(_) => WriteScope::Selected,
         CommandKind::Server(_) if entry.spec.permission == Some(Permission::ScriptKeys) => WriteScope::Any,
-        CommandKind::Server(_)
-            if entry.spec.has(Property::WritesNamedKeys) || entry.spec.has(Property::WritesAnyKey) =>
-        {
-            WriteScope::Selected
-        }
+        CommandKind::Server(_) if entry.spec.has(Property::WritesAnyKey) => WriteScope::Selected,
         CommandKind::Server(_) => WriteScope::None,
     }
 }

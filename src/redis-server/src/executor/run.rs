@@ -4,8 +4,10 @@
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
 //! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
 
+use std::collections::BTreeMap;
+
 use quorate_cluster::ClusterNode;
-use quorate_commands::plan::{ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::Read;
@@ -40,6 +42,8 @@ pub(super) struct CommandRun {
     pub(super) steps: Few<(Option<usize>, Step)>,
     /// Empty if the run has writes.
     pub(super) reads: Few<Read>,
+    /// The reads that acquire a fill lease if they miss, by the index of their step.
+    pub(super) fills: BTreeMap<usize, FillPlan>,
     /// The writes, logged reads and transactions, in pipeline order.
     pub(super) writes: Few<Command>,
     /// Whether any client reply may depend on a write's result, such as the previous value or the version.

@@ -74,12 +74,6 @@ fn key_of(frame: &Frame) -> Option<&Bytes> {
     let keys = entry.spec.resolve(&frame[1..])?.keys;
     let first = keys.first.unsigned_abs() as usize;
     match keys.first {
-        // Extension commands, such as `CACHE.GET`, declare no key positions.
-        0 if matches!(entry.kind, CommandKind::Server(_))
-            && entry.spec.permission == Some(Permission::Data) =>
-        {
-            frame.get(1)
-        }
         0 => None,
         ..0 => frame.iter().skip(first).skip_while(|arg| !arg.eq_ignore_ascii_case(b"streams")).nth(1),
         _ if keys.last == KeyPositions::LAST_FROM_NUMKEYS && parse_integer(frame.get(first - 1)?)? < 1 => {

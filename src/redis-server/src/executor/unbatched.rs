@@ -23,7 +23,7 @@ use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
 use crate::server::Call;
-use crate::{keyspace, server};
+use crate::{keyspace, server, waiting};
 
 impl Executor<'_> {
     /// Executes a command that cannot share a run. Returns `None` if it blocks or has no reply.
@@ -85,6 +85,9 @@ impl Executor<'_> {
                 };
                 let reply = self.pop(takes, nothing, read_deadline).await;
                 self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
+            }
+            PreparedCommand::Wait(plan) => {
+                Some(Box::pin(waiting::run(node, plan, None)).await.unwrap_or_else(Value::from))
             }
             PreparedCommand::Keyspace(keyspace) => {
                 Some(keyspace::run(node, &context, self.session, keyspace).await)

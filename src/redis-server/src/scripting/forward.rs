@@ -240,6 +240,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
         value_bytes_max: shared.config.value_max,
         wall_ms: clock::wall_ms(),
         seed: 0,
+        caller: caller.number(),
     };
     let mut steps = Vec::with_capacity(request.steps.len());
     for step in request.steps {

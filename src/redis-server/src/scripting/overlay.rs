@@ -536,6 +536,7 @@ impl Overlay {
                 reply
             }
             Plan::Keyspace(operation) => self.run_keyspace(operation),
+            Plan::Wait(_) => Err(Value::err("This Redis command is not allowed from script")),
         }
     }
 

@@ -7,7 +7,6 @@ mod command_and_acl;
 mod config;
 pub(crate) mod connection;
 mod info;
-mod locks;
 mod misc_commands;
 pub(crate) mod pubsub;
 pub(crate) mod sentinel;
@@ -17,7 +16,7 @@ mod tracking;
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::{Property, Spec};
-use quorate_commands::errors::UNAVAILABLE;
+use quorate_commands::errors::{self, UNAVAILABLE};
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 
@@ -41,8 +40,7 @@ pub(crate) struct Call<'a> {
 }
 
 pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) -> Option<Value> {
-    spec.call_has(arguments, Property::NoMulti)
-        .then(|| Value::err("Command not allowed inside a transaction"))
+    spec.call_has(arguments, Property::NoMulti).then(errors::not_in_transaction)
 }
 
 /// Executes a server command. Returns `None` if it has no reply.
@@ -51,11 +49,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Acl => command_and_acl::acl(call),
         ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
-        ServerCommand::CacheAbsent => flatten(cache_commands::absent(call).await),
-        ServerCommand::CacheGet => flatten(cache_commands::get(call).await),
         ServerCommand::CacheInvalidate => cache_commands::invalidate(call).await,
-        ServerCommand::CacheOnce => flatten(cache_commands::once(call).await),
-        ServerCommand::CacheSet => flatten(cache_commands::set(call).await),
         ServerCommand::Client => return client_command::run(call).await,
         ServerCommand::Cluster => flatten(cluster::run(call).await),
         ServerCommand::Command => command_and_acl::run(call),
@@ -71,8 +65,6 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Function => flatten(functions::run(call).await),
         ServerCommand::Hello => flatten(connection::hello(call)),
         ServerCommand::Info => info::run(call).await,
-        ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
-        ServerCommand::LockRelease => flatten(locks::release(call).await),
         ServerCommand::Monitor => pubsub::monitor(call),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
@@ -107,10 +99,6 @@ fn flatten(result: Result<Value, Value>) -> Value {
 
 fn number(arg: &Bytes) -> Option<i64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
-}
-
-fn millis(arg: &Bytes, min: u64, max: u64) -> Option<u64> {
-    u64::try_from(number(arg)?).ok().filter(|ms| (min..=max).contains(ms))
 }
 
 /// Returns the error for a call that matches no form of a subcommand: the arity error if the command table has the

@@ -143,9 +143,8 @@ impl Tracking {
     /// command omit destinations such as that of `SORT … STORE`.
     fn record_writes(&mut self, entry: &CommandEntry, frame: &Frame) {
         let names_its_keys = match entry.kind {
-            CommandKind::Data(_) if entry.spec.writes() => entry.spec.keys.first != 0,
-            _ if entry.spec.has(Property::WritesNamedKeys) => true,
             _ if entry.spec.has(Property::WritesAnyKey) => false,
+            CommandKind::Data(_) if entry.spec.writes() => entry.spec.keys.first != 0,
             _ => return,
         };
         if !names_its_keys {

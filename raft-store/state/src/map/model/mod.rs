@@ -258,6 +258,9 @@ impl Model {
             Command::Stage(_) | Command::ApplyStaged(_) => {
                 unreachable!("the model has no staged values, and is never given this command")
             }
+            Command::AcquireLock(_) | Command::ReleaseLock(_) | Command::Fill(_) => {
+                unreachable!("the model has no locks or fill leases, and is never given this command")
+            }
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)

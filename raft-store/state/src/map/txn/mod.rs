@@ -33,6 +33,7 @@ use quorate_base::limits::{
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
 
+use super::fill_lease::has_fill_leases;
 use super::{
     Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
     revoke_fill_lease,
@@ -355,11 +356,23 @@ impl Transactions {
         }
         if commits {
             events.extend(txn.events);
-            for key in &unlocked {
-                revoke_fill_lease(keyspace, KeyLocation::of(key));
+            if has_fill_leases(keyspace) {
+                self.revoke_fill_leases(&unlocked, keyspace);
             }
         }
         txn.slots
+    }
+
+    /// Revokes the fill leases of the keys that a commit has unlocked. A lease that is part of a transaction is spared,
+    /// because it is locked together with its key, and the write intent of that transaction decides its fate.
+    fn revoke_fill_leases(&self, unlocked: &[Key], keyspace: &mut Keyspace) {
+        let own: BTreeSet<&Key> = unlocked.iter().collect();
+        for key in unlocked {
+            let lease = key.fill_lease();
+            if !own.contains(&lease) && self.key_lock(KeyLocation::of(&lease)).is_none() {
+                revoke_fill_lease(keyspace, KeyLocation::of(key));
+            }
+        }
     }
 
     /// Gives a key exactly this entry, with its version, or removes it.

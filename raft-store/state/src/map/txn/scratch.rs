@@ -225,6 +225,11 @@ impl DryRun {
 
     /// Executes a command. All its keys must have been added.
     pub fn run(&mut self, command: &Command) -> Reply {
+        if command.nested().chain([command]).any(needs_group_state) {
+            let reason = "a script, or a transaction that runs like one, cannot acquire a lock, store a fill or use an \
+                          idempotency key; send this command on its own";
+            return Reply::Rejected(Rejection::InvalidArgument(reason.into()));
+        }
         if let Command::OnCollection(on) = command
             && self.is_omitted(&on.key)
         {
@@ -519,6 +524,12 @@ fn create_and_delete(key: &Key) -> [Command; 2] {
         Command::Set(Set { key: key.clone(), value, content, expiry, condition }),
         Command::Delete(Delete { key: key.clone(), condition }),
     ]
+}
+
+/// Returns whether a command depends on state that a dry run lacks: the group's version counter, its invalidations or its
+/// stored replies.
+fn needs_group_state(command: &Command) -> bool {
+    matches!(command, Command::AcquireLock(_) | Command::Fill(_) | Command::Idempotent(_))
 }
 
 /// Returns whether a command has one key, and has the same effect on it when it is replayed in its group.

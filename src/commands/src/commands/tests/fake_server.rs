@@ -111,6 +111,7 @@ impl Server {
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }
+            Plan::Wait(wait) => panic!("{wait:?} needs a node"),
             Plan::Keyspace(keyspace) => panic!("{keyspace:?} is about all groups"),
         }
     }

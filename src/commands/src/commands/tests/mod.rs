@@ -18,4 +18,4 @@ const WALL_MS: u64 = 1_800_000_000_000;
 const TIME_MS: u64 = 5_000_000;
 
 const CONTEXT: Context =
-    Context { namespace: 0, databases: 16, value_bytes_max: 1 << 20, wall_ms: WALL_MS, seed: 7 };
+    Context { namespace: 0, databases: 16, value_bytes_max: 1 << 20, wall_ms: WALL_MS, seed: 7, caller: 0 };

@@ -35,6 +35,9 @@ fn kind(command: &Command) -> &'static str {
         Command::Rename(_) => "rename",
         Command::Copy(_) => "copy",
         Command::Expire(_) => "expire",
+        Command::AcquireLock(_) => "acquire-lock",
+        Command::ReleaseLock(_) => "release-lock",
+        Command::Fill(_) => "fill",
         other => panic!("{other:?}"),
     }
 }
@@ -51,6 +54,15 @@ fn atomic_operations_plan_a_single_command() {
     assert_eq!(write_kinds("RENAME a b"), ["rename"]);
     assert_eq!(write_kinds("COPY a b"), ["copy"]);
     assert_eq!(write_kinds("MSET a 1"), ["set"]);
+}
+
+/// A plan without a read takes one round trip between the leader and its followers.
+#[test]
+fn locks_and_fills_are_one_write_without_a_read() {
+    assert_eq!(write_kinds("LOCK.ACQUIRE job a 1000"), ["acquire-lock"]);
+    assert_eq!(write_kinds("LOCK.RELEASE job a"), ["release-lock"]);
+    assert_eq!(write_kinds("CACHE.SET k v FILL 7"), ["fill"]);
+    assert_eq!(write_kinds("CACHE.ABSENT k PX 1000 FILL 7"), ["fill"]);
 }
 
 #[test]
@@ -84,7 +96,7 @@ fn write_flag_matches_plan() {
             Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::ReadEach { .. } | Plan::Keyspace(_)) => false,
             // Errors come from calls like `COPY 1 1` and `OBJECT 1`. In a multi-step command, each step has
             // its own flags.
-            Err(_) | Ok(Plan::Steps(_) | Plan::Pop(..)) => command.spec.writes(),
+            Err(_) | Ok(Plan::Steps(_) | Plan::Pop(..) | Plan::Wait(_)) => command.spec.writes(),
         };
         // These only read if they have no modifying option, or an invalid value.
         let may_read =

@@ -18,7 +18,8 @@ fn plan_panic(_: &Context, _: &[Bytes]) -> Result<Plan, Value> {
 }
 
 fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
-    let context = Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0 };
+    let context =
+        Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0, caller: 0 };
     Arc::new(ScriptJob {
         actor: Actor {
             caller: Ok(quorate_net::auth::Caller::Trusted),

@@ -1,0 +1,233 @@
+//! `acquire-lock` and `release-lock`: distributed locks with fencing tokens.
+//!
+//! A lock is an ordinary key with a deadline, whose value is a [`LockValue`]. The owner is compared when the command
+//! is applied, so a client needs no read before it.
+
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::LOCK_VALUE_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Access, Command, CommandKind, Condition, Content, Delete, Expiry, Growth, Rejection, Reply, Set, Touch,
+    Written,
+};
+use crate::map::{FoundRecord, KeyLocation, TtlMap};
+
+/// The value of a lock's key. It is stored as JSON, because clients read it in scripts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockValue {
+    /// The current owner.
+    pub owner: String,
+    /// The fencing token: the version with which this owner created the key.
+    pub fence: u64,
+}
+
+impl LockValue {
+    /// Parses the value of a lock's key.
+    ///
+    /// # Errors
+    /// If a client has written another value to the key.
+    pub fn parse(value: &[u8]) -> Result<Self, Rejection> {
+        serde_json::from_slice(value).map_err(|_| not_a_lock())
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("a string and a number are valid JSON").into()
+    }
+
+    fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
+        // Every replica would otherwise parse a value of any size.
+        if found.uncompressed_len() > LOCK_VALUE_BYTES_MAX as u64 {
+            return Err(not_a_lock());
+        }
+        Self::parse(&found.uncompressed()?)
+    }
+}
+
+fn not_a_lock() -> Rejection {
+    Rejection::InvalidArgument("the lock's key contains a value that is not a lock".into())
+}
+
+/// Acquire a free lock, or restart its TTL for its current owner. The reply is [`Reply::Written`] with the lock's value.
+/// If another owner has the lock, the reply is [`Reply::Found`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcquireLock {
+    /// The key of the lock.
+    pub key: Key,
+    /// The requesting owner.
+    pub owner: String,
+    /// The time to live from now on, in milliseconds of group time.
+    pub ttl_ms: u64,
+}
+
+impl CommandKind for AcquireLock {
+    const TAG: u8 = 120;
+    const NAME: &str = "acquire-lock";
+
+    /// A renewal stores nothing and a new lock stores data. [`Command::growth_on`] tells them apart.
+    fn growth(&self) -> Growth {
+        Growth::Metadata
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.owner.len()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let key = self.key.clone();
+        let (command, value) = match map.admit_string(KeyLocation::of(&self.key), Condition::None)? {
+            None => {
+                // The versions of a slot only grow, even if it migrates, so no earlier owner had this token.
+                let value = LockValue { owner: self.owner.clone(), fence: map.version() + 1 }.encode();
+                // The condition marks the key as a lock, which is evicted last.
+                let condition = Condition::Absent;
+                let expiry = Expiry::AfterMs(self.ttl_ms);
+                let set = Set { key, value: value.clone(), content: Content::Json, expiry, condition };
+                (Command::Set(set), value)
+            }
+            Some(found) => {
+                let current = LockValue::of(&found)?;
+                if current.owner != self.owner {
+                    return Ok(Reply::Found(Some(Box::new(found.to_entry()))));
+                }
+                (
+                    Command::Touch(Touch { key, ttl_ms: self.ttl_ms, condition: Condition::None }),
+                    current.encode(),
+                )
+            }
+        };
+        Ok(match command.apply(None, map) {
+            Reply::Written(written) => Reply::Written(Written { value: Some(value), ..written }),
+            rejected => rejected,
+        })
+    }
+}
+
+/// Release a lock if this owner has it. The reply is [`Reply::Deleted`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseLock {
+    /// The key of the lock.
+    pub key: Key,
+    /// The requesting owner.
+    pub owner: String,
+}
+
+impl CommandKind for ReleaseLock {
+    const TAG: u8 = 121;
+    const NAME: &str = "release-lock";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.owner.len()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let found = map.admit_string(KeyLocation::of(&self.key), Condition::None)?;
+        let current = found.as_ref().map(LockValue::of).transpose()?;
+        if current.is_none_or(|current| current.owner != self.owner) {
+            return Ok(Reply::Deleted { deleted: false, version: map.version() });
+        }
+        Ok(Command::Delete(Delete { key: self.key.clone(), condition: Condition::None }).apply(None, map))
+    }
+}
+
+impl Command {
+    /// Like [`Self::growth`], for a leader that admits the command to this map. An owner can thus renew its lock on a full
+    /// node, but cannot acquire another.
+    pub fn growth_on(&self, map: &TtlMap) -> Growth {
+        let own = |command: &Self| match command {
+            Self::AcquireLock(lock) if map.meets(&lock.key, Condition::Present) => Growth::None,
+            Self::AcquireLock(_) => Growth::Data,
+            other => other.own_growth(),
+        };
+        self.nested().map(own).fold(own(self), Growth::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::arbitrary::packed;
+    use crate::map::{DryRun, TtlPolicies};
+
+    fn key() -> Key {
+        Key::new(0, b"lock:job").unwrap()
+    }
+
+    fn acquire(owner: &str) -> Command {
+        Command::AcquireLock(AcquireLock { key: key(), owner: owner.to_owned(), ttl_ms: 100 })
+    }
+
+    fn release(owner: &str) -> Command {
+        Command::ReleaseLock(ReleaseLock { key: key(), owner: owner.to_owned() })
+    }
+
+    fn apply(map: &mut TtlMap, time_ms: u64, command: Command) -> Reply {
+        let reply = map.apply(&packed(time_ms, 0, &[command])).unwrap().replies.remove(0);
+        assert_eq!(map.validate(), Ok(()));
+        reply
+    }
+
+    /// Returns the fencing token, or `None` if another owner has the lock.
+    fn fence(map: &mut TtlMap, time_ms: u64, owner: &str) -> Option<u64> {
+        match apply(map, time_ms, acquire(owner)) {
+            Reply::Written(written) => Some(LockValue::parse(&written.value.unwrap()).unwrap().fence),
+            Reply::Found(Some(_)) => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn each_owner_gets_a_greater_fencing_token() {
+        let mut map = TtlMap::owning_all();
+        let first = fence(&mut map, 1, "a\"").unwrap();
+        assert_eq!(fence(&mut map, 50, "a\""), Some(first), "a renewal keeps the token");
+        assert_eq!(fence(&mut map, 149, "b"), None, "the renewal has restarted the TTL");
+        let second = fence(&mut map, 150, "b").unwrap();
+        assert!(matches!(apply(&mut map, 151, release("a\"")), Reply::Deleted { deleted: false, .. }));
+        assert!(matches!(apply(&mut map, 151, release("b")), Reply::Deleted { deleted: true, .. }));
+        let third = fence(&mut map, 151, "b").unwrap();
+        assert!(first < second && second < third, "{first}, {second}, {third}");
+    }
+
+    #[test]
+    fn other_values_are_neither_acquired_nor_released() {
+        let mut map = TtlMap::owning_all();
+        let value = Bytes::from_static(b"{}");
+        let set = Set {
+            key: key(),
+            value,
+            content: Content::Json,
+            expiry: Expiry::Never,
+            condition: Condition::None,
+        };
+        apply(&mut map, 1, Command::Set(set));
+        for command in [acquire("a"), release("a")] {
+            assert_eq!(apply(&mut map, 1, command), Reply::Rejected(not_a_lock()));
+        }
+    }
+
+    #[test]
+    fn only_a_new_lock_needs_memory() {
+        let mut map = TtlMap::owning_all();
+        assert_eq!(acquire("a").growth_on(&map), Growth::Data);
+        fence(&mut map, 1, "a");
+        assert_eq!(acquire("a").growth_on(&map), Growth::None);
+    }
+
+    #[test]
+    fn dry_run_issues_no_fencing_token() {
+        let mut scratch = DryRun::new(1, &TtlPolicies::default());
+        scratch.add(&key(), None, 1);
+        assert!(matches!(scratch.run(&acquire("a")), Reply::Rejected(_)));
+        assert_eq!(scratch.commands(), []);
+    }
+}

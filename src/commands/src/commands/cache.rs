@@ -1,0 +1,176 @@
+//! The `CACHE.*` commands on keys: fill leases against cache stampedes, negative caching and idempotent writes. They
+//! mirror the HTTP API (`docs/guides/read-through.md`).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::limits::{IDEMPOTENCY_KEY_BYTES_MAX, TTL_MS_MAX};
+use quorate_common::Few;
+use quorate_common::idempotency::IdempotencyKey;
+use quorate_state::command::{Command, Condition, Content, Expiry, Fill, Rejection, Reply, Set, Tags};
+use quorate_state::map::Entry;
+
+use super::args::{
+    PlanResult, at_least, fallback_reply, integer_in, is_collection, is_keyword, key, read_value, rejected,
+    syntax_error, unexpected_reply, value, write_one,
+};
+use super::spec::{DataCommand, GROW, KeyPositions, Property, READ_FAST, Spec};
+use crate::limits::WAIT_MS_MAX;
+use crate::plan::{Applied, Context, FillPlan, Plan, WaitPlan, WriteReplyBuilder};
+use crate::protocol::Value;
+
+const NULL_IF_CHANGED: &str =
+    "Not in Redis. Returns null if the key has changed since the fill token was issued.";
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    Spec::new("cache", "cache.absent", -4, GROW, KeyPositions::ONE)
+        .docs("", "O(1)", "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL token]`.")
+        .differs(NULL_IF_CHANGED)
+        .planned_by(absent),
+    Spec::new("cache", "cache.get", -2, READ_FAST, KeyPositions::ONE)
+        .docs(
+            "",
+            "O(1)",
+            "Read a key, or acquire the fill lease to fetch it from the origin: `key [FILL ms [WAIT ms] [REFRESH ms]]`.",
+        )
+        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/read-through.md`.")
+        .planned_by(get),
+    // The declared key is the first argument of the nested command, which almost always is its key.
+    Spec::new("cache", "cache.once", -4, GROW, KeyPositions { first: 3, last: 3, step: 1 })
+        .with(&[Property::NoMulti])
+        .docs("", "O(1)", "Execute a command at most once per idempotency key: `name command …`.")
+        .differs("Not in Redis. Accepts simple write commands, not scripts.")
+        .planned_by(once),
+    Spec::new("cache", "cache.set", -3, GROW, KeyPositions::ONE)
+        .docs("", "O(1)", "Store a value fetched from the origin: `key value [PX ms] [FILL token] [TAGS count tag …]`.")
+        .differs(NULL_IF_CHANGED)
+        .planned_by(set),
+];
+
+/// The options of a command. `FILL` is a duration for `CACHE.GET`, and a fill token for the others.
+#[derive(Debug, Default)]
+struct Options {
+    fill: Option<u64>,
+    wait_ms: Option<u64>,
+    refresh_ms: Option<u64>,
+    px_ms: Option<u64>,
+    tags: Option<Tags>,
+}
+
+impl Options {
+    /// Parses the options in `known`, each of which may occur once.
+    fn parse(mut args: &[Bytes], known: &[&str]) -> Result<Self, Value> {
+        let mut options = Self::default();
+        while let [name, value, rest @ ..] = args {
+            args = rest;
+            let is_repeated = match known.iter().copied().find(|known| is_keyword(name, known)) {
+                Some("fill") => options.fill.replace(integer_in(value, 0..=u64::MAX)?).is_some(),
+                Some("wait") => options.wait_ms.replace(integer_in(value, 0..=WAIT_MS_MAX)?).is_some(),
+                Some("refresh") => options.refresh_ms.replace(integer_in(value, 0..=TTL_MS_MAX)?).is_some(),
+                Some("px") => options.px_ms.replace(integer_in(value, 1..=TTL_MS_MAX)?).is_some(),
+                Some("tags") => {
+                    let (tags, after) = rest.split_at(integer_in(value, 0..=rest.len() as u64)? as usize);
+                    args = after;
+                    options.tags.replace(Tags::of(tags).map_err(Value::err)?).is_some()
+                }
+                _ => return Err(syntax_error()),
+            };
+            if is_repeated {
+                return Err(syntax_error());
+            }
+        }
+        if args.is_empty() { Ok(options) } else { Err(syntax_error()) }
+    }
+}
+
+fn get(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name], options) = at_least(args)?;
+    let key = key(context, name)?;
+    if options.is_empty() {
+        return Ok(read_value(key, Value::Null, Value::Bulk));
+    }
+    let Options { fill, wait_ms, refresh_ms, .. } = Options::parse(options, &["fill", "wait", "refresh"])?;
+    let lease_ms = fill.ok_or_else(syntax_error)?;
+    if !(1..=WAIT_MS_MAX).contains(&lease_ms) {
+        return Err(rejected(&Rejection::NotANumber));
+    }
+    Ok(Plan::Wait(WaitPlan::Fill(FillPlan {
+        key,
+        lease_ttl: Duration::from_millis(lease_ms),
+        wait: Duration::from_millis(wait_ms.unwrap_or(0)),
+        refresh: Duration::from_millis(refresh_ms.unwrap_or(0)),
+    })))
+}
+
+/// Builds the reply to `CACHE.GET` with `FILL`. The token is `None` if another client has the fill lease, and 0 if there
+/// is nothing to fetch.
+pub fn fill_reply(entry: Option<Entry>, token: Option<u64>) -> Value {
+    if entry.as_ref().is_some_and(is_collection) {
+        return rejected(&Rejection::WrongType);
+    }
+    let value = Value::bulk_or_null(entry.map(|entry| entry.value));
+    Value::Array(vec![value, token.map_or(Value::Null, Value::count)])
+}
+
+fn set(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name, new_value], options) = at_least(args)?;
+    let Options { px_ms, fill, tags, .. } = Options::parse(options, &["px", "fill", "tags"])?;
+    let set = Set {
+        key: key(context, name)?,
+        value: value(context, new_value)?,
+        content: Content::Octets.tagged(tags.unwrap_or_default()),
+        expiry: px_ms.map_or(Expiry::Default, Expiry::JitteredMs),
+        condition: Condition::None,
+    };
+    let command = match fill {
+        Some(token) => Command::Fill(Fill::value(set, token)),
+        None => Command::Set(set),
+    };
+    Ok(write_one(command, ok_unless_changed))
+}
+
+fn absent(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name], options) = at_least(args)?;
+    let Options { px_ms, fill, .. } = Options::parse(options, &["px", "fill"])?;
+    let marker = Fill::marker(key(context, name)?, Fill::ABSENT, px_ms.ok_or_else(syntax_error)?, fill);
+    Ok(write_one(Command::Fill(marker), ok_unless_changed))
+}
+
+fn ok_unless_changed(reply: Reply) -> Value {
+    match reply {
+        Reply::Written(_) => Value::OK,
+        Reply::Deleted { .. } | Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::Null,
+        other => fallback_reply(other),
+    }
+}
+
+fn once(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name, command_name], arguments) = at_least(args)?;
+    if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&name.len()) {
+        return Err(Value::err(format_args!(
+            "the idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+        )));
+    }
+    let unsupported = || Value::err("CACHE.ONCE takes a simple write command, such as INCR or LPUSH");
+    // The stored reply to a lock or a fill could be outdated, and slow planning must not happen on the event loop.
+    let is_simple =
+        |spec: &Spec| !["cache", "locks"].contains(&spec.group) && !spec.has(Property::SlowToPlan);
+    let nested = super::find(command_name)
+        .filter(|nested| is_simple(&nested.spec) && nested.spec.accepts_arity(1 + arguments.len()))
+        .ok_or_else(unsupported)?;
+    let Plan::Write { commands, builder } = nested.plan(context, arguments)? else {
+        return Err(unsupported());
+    };
+    let [command] = commands.into_inner().map_err(|_| unsupported())?;
+    let arguments = Some([&[Bytes::from_static(nested.spec.name.as_bytes())], arguments].concat());
+    let request = IdempotencyKey { caller: context.caller, name: name.to_vec(), arguments };
+    let (command, unwrap) = request.wrap(command)?;
+    let builder = WriteReplyBuilder::new(|context, mut applied| {
+        let Some(Applied { reply, time_ms }) = applied.pop() else { return unexpected_reply() };
+        match unwrap(reply) {
+            Ok(reply) => builder.build(context, Few::from([Applied { reply, time_ms }])),
+            Err(error) => error.into(),
+        }
+    });
+    Ok(Plan::Write { commands: Few::from([command]), builder })
+}
