@@ -1,14 +1,15 @@
 //! The Lua sandbox that runs scripts, with the libraries of Redis 7.0.
 //!
 //! [`Script::parse`] reads a script and [`run`] executes it. The script reaches data only through the caller's
-//! [`ScriptHost`]. A function library is a script too: each call executes its top-level code, and then one of the functions
-//! that this code has registered.
+//! [`ScriptHost`]. A function library is a script too: its top-level code registers the functions that calls execute. That
+//! code runs again for each call, unless the library is stateless.
 
 mod bit;
 mod convert;
 mod function_library;
 mod json;
 mod library_helpers;
+mod library_state;
 mod msgpack;
 mod patterns;
 mod redis_library;

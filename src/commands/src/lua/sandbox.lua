@@ -271,7 +271,7 @@ end
 -- The functions that a library has registered so far, or nil once its top-level code has ended.
 local registered
 
--- This runs for each function of the library in every call, so the other checks are left to `FUNCTION LOAD`.
+-- This runs for each function of a stateful library in every call, so the other checks are left to `FUNCTION LOAD`.
 local function register_function(...)
   if not registered then error("redis.register_function can only be called on FUNCTION LOAD command", 0) end
   local count, name, callback = select("#", ...), ...
@@ -305,16 +305,26 @@ local function load_library(library)
   return functions
 end
 
-local function call_function(library, name, keys, arguments)
-  for _, candidate in ipairs(load_library(library)) do
-    if candidate.function_name == name then return candidate.callback(keys, arguments) end
+-- The environment and the callbacks of each stateless library that has been called, while it stays compiled.
+local reusable = setmetatable({}, { __mode = "k" })
+
+local function call_function(library, is_stateless, name, keys, arguments)
+  local loaded = reusable[library]
+  if not loaded then
+    local callbacks = {}
+    for _, added in ipairs(load_library(library)) do callbacks[added.function_name] = added.callback end
+    loaded = { env = env, callbacks = callbacks }
+    if is_stateless then reusable[library] = loaded end
   end
-  error("Function not found", 0)
+  -- A library that failed to load has left `registered` set.
+  env, registered = loaded.env, nil
+  local callback = loaded.callbacks[name] or error("Function not found", 0)
+  return callback(keys, arguments)
 end
 
-local function run(script, keys, arguments, function_name)
+local function run(script, keys, arguments, function_name, is_stateless)
   if function_name then
-    return xpcall(function() return call_function(script, function_name, keys, arguments) end, host.failed)
+    return xpcall(function() return call_function(script, is_stateless, function_name, keys, arguments) end, host.failed)
   end
   env = {}
   setmetatable(env, sealed(setmetatable({ KEYS = keys, ARGV = arguments, _G = env }, globals)))

@@ -15,8 +15,8 @@ use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
 use super::{
-    Script, ScriptCall, bit, convert, function_library, json, library_helpers, msgpack, patterns,
-    redis_library, stdlib, struct_pack,
+    Script, ScriptCall, bit, convert, function_library, json, library_helpers, library_state, msgpack,
+    patterns, redis_library, stdlib, struct_pack,
 };
 use crate::limits::{
     LIBRARY_LOAD_TIME_MAX, SCRIPT_COLLECTED_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX,
@@ -68,7 +68,14 @@ struct Vm {
     register: Function,
     /// The compiled scripts by SHA-1. They are stored in Lua's registry, because Rust can reference only
     /// about 8,000 Lua values.
-    compiled: BTreeMap<String, RegistryKey>,
+    compiled: BTreeMap<String, Compiled<RegistryKey>>,
+}
+
+/// A compiled script.
+struct Compiled<F = Function> {
+    chunk: F,
+    /// Whether it is a library whose top-level code need not run again for each call.
+    is_stateless: bool,
 }
 
 thread_local! {
@@ -119,7 +126,7 @@ pub fn run<H: ScriptHost>(
         Err(error) => return (host, Err(ScriptFailure::Error(error))),
     };
     vm.lua.set_app_data(RunningScript { host: Box::new(host), protocol: RespVersion::default() });
-    let result = vm.compiled(&call.script).and_then(|function| vm.call(function, call, budget));
+    let result = vm.compiled(&call.script).and_then(|compiled| vm.call(compiled, call, budget));
     let host: Box<dyn Any> = vm.lua.remove_app_data::<RunningScript>().expect("it was set above").host;
     let host = host.downcast::<H>().expect("the host keeps its type");
     (*host, vm.finish(result))
@@ -146,7 +153,7 @@ pub fn load_library(text: &[u8]) -> Result<Library, Value> {
     let script = Script::parse_library(text)?;
     let name = function_library::library_name(text)?;
     let mut vm = Vm::take(Instant::now() + SCRIPT_TIME_MAX)?;
-    let result = vm.compiled(&script).and_then(|chunk| vm.registered_functions(chunk));
+    let result = vm.compiled(&script).and_then(|compiled| vm.registered_functions(compiled.chunk));
     match vm.finish(result) {
         Ok(functions) => Ok(Library { name, script_id: script.sha, code: script.text, functions }),
         Err(ScriptFailure::Error(error)) => Err(error),
@@ -220,9 +227,9 @@ impl Vm {
                 && is_small())
     }
 
-    fn compiled(&mut self, script: &Script) -> Result<Function, ScriptFailure> {
-        if let Some(key) = self.compiled.get(&script.sha) {
-            return Ok(self.lua.registry_value(key)?);
+    fn compiled(&mut self, script: &Script) -> Result<Compiled, ScriptFailure> {
+        if let Some(Compiled { chunk, is_stateless }) = self.compiled.get(&script.sha) {
+            return Ok(Compiled { chunk: self.lua.registry_value(chunk)?, is_stateless: *is_stateless });
         }
         let code = self.lua.create_string(&script.code)?;
         let (function, reason): (Option<Function>, Option<LuaString>) =
@@ -239,8 +246,10 @@ impl Vm {
             self.compiled.clear();
             self.lua.expire_registry_values();
         }
-        self.compiled.insert(script.sha.clone(), self.lua.create_registry_value(&function)?);
-        Ok(function)
+        let is_stateless = script.is_library() && library_state::is_stateless(&function.dump(true));
+        let chunk = self.lua.create_registry_value(&function)?;
+        self.compiled.insert(script.sha.clone(), Compiled { chunk, is_stateless });
+        Ok(Compiled { chunk: function, is_stateless })
     }
 
     fn registered_functions(&self, chunk: Function) -> Result<BTreeMap<String, FunctionInfo>, ScriptFailure> {
@@ -259,14 +268,15 @@ impl Vm {
 
     fn call(
         &self,
-        function: Function,
+        compiled: Compiled,
         call: &ScriptCall,
         budget: ReplyBudget,
     ) -> Result<Value, ScriptFailure> {
         let keys = convert::strings_to_lua(&self.lua, &call.keys)?;
         let arguments = convert::strings_to_lua(&self.lua, &call.arguments)?;
         let name = call.function.as_ref().map(|function| function.name.as_str());
-        let (succeeded, result): (bool, mlua::Value) = self.run.call((function, keys, arguments, name))?;
+        let (succeeded, result): (bool, mlua::Value) =
+            self.run.call((compiled.chunk, keys, arguments, name, compiled.is_stateless))?;
         if succeeded {
             return Ok(convert::from_lua(&self.lua, &result, budget)?);
         }

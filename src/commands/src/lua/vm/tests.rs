@@ -259,6 +259,82 @@ fn functions_keep_no_state_between_calls() {
     }
 }
 
+/// Returns the replies of two calls of the function `f`, and whether the second call reused the loaded library.
+fn call_twice(code: &str) -> ([Value; 2], bool) {
+    // The top-level code creates a new closure each time that it runs. The collector must not reuse its address.
+    let probe =
+        "local function probe() end redis.register_function('id', function() return tostring(probe) end)";
+    let script =
+        Arc::new(Script::parse_library(format!("#!lua name=lib\n{probe} {code}").as_bytes()).unwrap());
+    let mut vm = Vm::take(Instant::now() + LONG).unwrap();
+    vm.lua.gc_stop();
+    let [first_id, first, second_id, second] = ["id", "f", "id", "f"].map(|name| {
+        let function = Some(crate::lua::CalledFunction { name: name.to_owned(), allows_oom: false });
+        let script = script.clone();
+        let call =
+            ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false, function };
+        match vm.compiled(&call.script).and_then(|compiled| vm.call(compiled, &call, ReplyBudget::default()))
+        {
+            Ok(reply) | Err(ScriptFailure::Error(reply)) => reply,
+            Err(ScriptFailure::Limit(limit)) => Value::err(limit),
+        }
+    });
+    ([first, second], first_id == second_id)
+}
+
+#[test]
+fn stateless_libraries_are_loaded_once() {
+    for code in [
+        "redis.register_function('f', function() return 1 end)",
+        "redis.register_function{function_name = 'f', callback = function() return 1 end, flags = {'no-writes'}} \
+         local function later() end redis.register_function('g', function() later() end)",
+        "local ONE, name, unset, yes = 3 - 2, 'f' .. '', nil, true local function one() return yes and ONE end \
+         server.register_function(name, function() return unset or one() end)",
+        "local one local function get() return one() end one = function() return 1.5 end \
+         redis.register_function('f', get)",
+        "for i = 1, 100 do redis.register_function('f' .. i, function() return i end) end \
+         redis.register_function('f', function() return 1 end)",
+        // The variables and tables of a call end with it.
+        "redis.register_function('f', function() local n, t = 0, {} \
+         local function add() n = n + 1 t[n] = n end add() return #t end)",
+        "redis.register_function('f', function() return loadstring('return _G')() == _G end)",
+    ] {
+        assert_eq!(call_twice(code), ([Value::Int(1), Value::Int(1)], true), "{code}");
+    }
+}
+
+#[test]
+fn libraries_that_could_keep_state_are_loaded_for_each_call() {
+    let counter = "function() t[#t + 1] = 1 return #t end";
+    let register = format!("redis.register_function('f', {counter})");
+    for code in [
+        "local n = 0 local function add() return (function() n = n + 1 return n end)() end \
+         redis.register_function('f', function() return add() end)"
+            .to_owned(),
+        "for n = 0, 0 do redis.register_function('f', function() n = n + 1 return n end) end".to_owned(),
+        format!("local t = {{}} {register}"),
+        format!("local t {register} t = {{}}"),
+        format!("local t = {{}} for i = 1, 0 do t = 1 end {register}"),
+        format!("local t = {{}} redis.log(0, 'x') {register}"),
+        format!("local t = redis and {{}} or 1 {register}"),
+        format!("local t = ({{{{}}}})[1] {register}"),
+        format!("local t = {{function_name = 'g', callback = probe}} redis.register_function(t) {register}"),
+        format!("local function new() return {{}} end local t = new() {register}"),
+        format!("local function add(t) {register} end add({{}})"),
+        format!("local function add(...) local t = arg {register} end add()"),
+        format!(
+            "local function new() local t = {{}} return {counter} end redis.register_function('f', new())"
+        ),
+        format!("local s = 'x' s.gsub(s, '.', function() local t = {{}} {register} end)"),
+        format!("redis.REDIS_VERSION.gsub('x', '.', function() local t = {{}} {register} end)"),
+        format!("local function add() local t = {{}} {register} end (add or redis.log)()"),
+        "local digits = ('12'):gmatch('.') redis.register_function('f', function() return digits() + 0 end)"
+            .to_owned(),
+    ] {
+        assert_eq!(call_twice(&code), ([Value::Int(1), Value::Int(1)], false), "{code}");
+    }
+}
+
 #[test]
 fn server_is_an_alias_of_redis() {
     assert_eq!(reply("return server == redis"), Value::Int(1));
