@@ -16,12 +16,13 @@ const WORDS: usize = SLOTS as usize / 64;
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Arc<[u64; WORDS]>);
 
+static NONE: LazyLock<SlotSet> = LazyLock::new(|| SlotSet(Arc::new([0; WORDS])));
 static ALL: LazyLock<SlotSet> = LazyLock::new(|| SlotSet(Arc::new([u64::MAX; WORDS])));
 
 impl SlotSet {
     /// Returns the empty set.
     pub fn none() -> Self {
-        Self(Arc::new([0; WORDS]))
+        NONE.clone()
     }
 
     /// Returns the set of all slots.

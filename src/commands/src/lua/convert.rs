@@ -64,13 +64,17 @@ pub(super) fn command_args(
     Ok(arguments)
 }
 
-pub(super) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
+/// Returns a list of strings, or `None` if there are none.
+pub(super) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Option<Table>> {
+    if strings.is_empty() {
+        return Ok(None);
+    }
     let list = lua.create_table_with_capacity(strings.len(), 0)?;
     for (at, string) in strings.iter().enumerate() {
         check_deadline(lua)?;
         list.raw_set(at + 1, lua.create_string(string)?)?;
     }
-    Ok(list)
+    Ok(Some(list))
 }
 
 pub(super) fn to_lua(lua: &Lua, value: &Value, protocol: RespVersion) -> mlua::Result<LuaValue> {

@@ -1,7 +1,7 @@
 -- Builds the environment in which scripts run, and calls them in it.
 --
--- Each run gets fresh tables, so that no script can leave state behind for the next one. Nothing here gives
--- access to files or other scripts. `host` has the functions that Rust provides.
+-- The tables that scripts share are read-only, so that no script can leave state behind for the next one. Nothing here
+-- gives access to files or other scripts. `host` has the functions that Rust provides.
 local host = ...
 
 local error, getmetatable, ipairs, next, pairs, rawequal = error, getmetatable, ipairs, next, pairs, rawequal
@@ -322,12 +322,18 @@ local function call_function(library, is_stateless, name, keys, arguments)
   return callback(keys, arguments)
 end
 
+-- The environment of all scripts. Only `KEYS` and `ARGV` are mutable, and each run replaces them.
+local script_globals = setmetatable({}, globals)
+local script_env = setmetatable({}, sealed(script_globals))
+script_globals._G = script_env
+
+-- An empty list is passed as nil, because a table is cheaper to create here than in Rust.
 local function run(script, keys, arguments, function_name, is_stateless)
+  keys, arguments = keys or {}, arguments or {}
   if function_name then
     return xpcall(function() return call_function(script, is_stateless, function_name, keys, arguments) end, host.failed)
   end
-  env = {}
-  setmetatable(env, sealed(setmetatable({ KEYS = keys, ARGV = arguments, _G = env }, globals)))
+  env, script_globals.KEYS, script_globals.ARGV = script_env, keys, arguments
   return xpcall(setfenv(script, env), host.failed)
 end
 

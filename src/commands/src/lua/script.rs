@@ -105,7 +105,8 @@ impl Script {
         Ok(Self { sha, text, code, is_read_only: false, memory_policy: MemoryPolicy::Deny })
     }
 
-    pub(super) fn is_library(&self) -> bool {
+    /// Returns whether this is a function library.
+    pub fn is_library(&self) -> bool {
         self.sha.starts_with(LIBRARY_PREFIX)
     }
 

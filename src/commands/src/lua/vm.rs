@@ -32,6 +32,8 @@ const SCRIPT_NAME: &str = "@user_script";
 const LIBRARY_NAME: &str = "@user_function";
 /// Lua instructions between time limit checks. Few, as one may process all of a script's memory.
 const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
+/// An upper bound on the memory that a string in a list takes besides its bytes.
+const STRING_OVERHEAD_BYTES: usize = 64;
 /// The maximum number of values that `unpack` returns, as in Redis.
 const UNPACKED_MAX: i64 = 8_000;
 /// The maximum number of elements that `table.insert` may shift.
@@ -117,19 +119,19 @@ impl From<mlua::Error> for ScriptFailure {
 /// the host, so it is passed by value and returned.
 pub fn run<H: ScriptHost>(
     call: &ScriptCall,
-    host: H,
+    host: Box<H>,
     time_limit: Instant,
     budget: ReplyBudget,
-) -> (H, Result<Value, ScriptFailure>) {
+) -> (Box<H>, Result<Value, ScriptFailure>) {
     let mut vm = match Vm::take(time_limit) {
         Ok(vm) => vm,
         Err(error) => return (host, Err(ScriptFailure::Error(error))),
     };
-    vm.lua.set_app_data(RunningScript { host: Box::new(host), protocol: RespVersion::default() });
+    vm.lua.set_app_data(RunningScript { host, protocol: RespVersion::default() });
     let result = vm.compiled(&call.script).and_then(|compiled| vm.call(compiled, call, budget));
     let host: Box<dyn Any> = vm.lua.remove_app_data::<RunningScript>().expect("it was set above").host;
     let host = host.downcast::<H>().expect("the host keeps its type");
-    (*host, vm.finish(result))
+    (host, vm.finish(result))
 }
 
 /// Checks that a script compiles.
@@ -266,14 +268,27 @@ impl Vm {
         Err(function_library::registration_error(reason))
     }
 
+    /// Under a memory limit, mlua makes each allocation a protected call, which costs several times as much. The limit is
+    /// therefore lifted for strings that cannot reach it.
+    fn keys_and_arguments(&self, call: &ScriptCall) -> mlua::Result<(Option<Table>, Option<Table>)> {
+        let strings = call.keys.iter().chain(&call.arguments);
+        if strings.map(|string| STRING_OVERHEAD_BYTES + string.len()).sum::<usize>() <= SCRIPT_SPARE_BYTES_MAX
+        {
+            self.lua.set_memory_limit(0)?;
+        }
+        let keys = convert::strings_to_lua(&self.lua, &call.keys);
+        let arguments = convert::strings_to_lua(&self.lua, &call.arguments);
+        self.lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        Ok((keys?, arguments?))
+    }
+
     fn call(
         &self,
         compiled: Compiled,
         call: &ScriptCall,
         budget: ReplyBudget,
     ) -> Result<Value, ScriptFailure> {
-        let keys = convert::strings_to_lua(&self.lua, &call.keys)?;
-        let arguments = convert::strings_to_lua(&self.lua, &call.arguments)?;
+        let (keys, arguments) = self.keys_and_arguments(call)?;
         let name = call.function.as_ref().map(|function| function.name.as_str());
         let (succeeded, result): (bool, mlua::Value) =
             self.run.call((compiled.chunk, keys, arguments, name, compiled.is_stateless))?;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::integer::parse_integer;
-use quorate_base::key::NamespaceId;
+use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::commands::args::is_keyword;
 use quorate_commands::commands::spec::DataCommand;
 use quorate_commands::lua;
-use quorate_commands::lua::{Script, ScriptCall, sha1_hex};
+use quorate_commands::lua::{Script, ScriptCall};
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
@@ -65,7 +65,7 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     }
     let context = call.context;
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
-    let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
+    let steps: Vec<_> = work.into_iter().map(|work| JobStep::new(context, work)).collect();
     let job = job(call, caller, steps);
     if call.session.listener_kind == ListenerKind::Standalone
         && let Some(replies) = forward::run(call.node, &job, &context, call.session.protocol).await
@@ -118,7 +118,7 @@ pub(crate) async fn transaction(
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
             _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
         };
-        steps.push(JobStep { context, work });
+        steps.push(JobStep::new(context, work));
     }
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     let job = ScriptJob { watched, is_transaction: true, deadline, ..job(call, caller, steps) };
@@ -126,8 +126,8 @@ pub(crate) async fn transaction(
 }
 
 fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
-    let slot = steps.iter().flat_map(JobStep::keys).map(|key| key.slot()).next();
-    let slot = if call.session.listener_kind == ListenerKind::Cluster { slot } else { None };
+    let first_key = steps.iter().find_map(|step| step.keys.first());
+    let slot = first_key.filter(|_| call.session.listener_kind == ListenerKind::Cluster).map(Key::slot);
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     ScriptJob {
         actor: Actor { caller, slot, origin: Origin::of(call) },
@@ -180,7 +180,7 @@ async fn script_call(
 
 /// Returns the script with this text, and caches it for `EVALSHA`.
 fn script_from_text(call: &Call<'_>, text: &[u8]) -> Result<Arc<Script>, Value> {
-    if let Some(known) = call.shared.scripts.cached(&sha1_hex(text)) {
+    if let Some(known) = call.shared.scripts.cached_text(text) {
         return Ok(known);
     }
     let script = Arc::new(Script::parse(text)?);

@@ -21,8 +21,8 @@ use crate::limits::SCRIPT_BATCH_REPLY_BYTES_MAX;
 /// The reason why the batch must not be committed. Its commands may still succeed one at a time.
 pub(super) fn batch(
     jobs: &[Arc<ScriptJob>],
-    mut overlay: Overlay,
-) -> Result<(Overlay, Vec<JobReplies>), Value> {
+    mut overlay: Box<Overlay>,
+) -> Result<(Box<Overlay>, Vec<JobReplies>), Value> {
     let mut all = Vec::with_capacity(jobs.len());
     let mut reply_bytes = 0;
     for job in jobs {
@@ -61,9 +61,9 @@ pub(super) fn batch(
 fn within_limits(
     job: &ScriptJob,
     steps: &[JobStep],
-    mut overlay: Overlay,
+    mut overlay: Box<Overlay>,
     budget: &mut ReplyBudget,
-) -> (Overlay, Result<Vec<Value>, LimitExceeded>) {
+) -> (Box<Overlay>, Result<Vec<Value>, LimitExceeded>) {
     let is_single_data_command =
         !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
     overlay.limit_time((!is_single_data_command).then_some(SCRIPT_TIME_MAX));
@@ -94,9 +94,9 @@ fn within_limits(
 fn execute(
     actor: &Actor,
     step: &JobStep,
-    mut overlay: Overlay,
+    mut overlay: Box<Overlay>,
     budget: &ReplyBudget,
-) -> (Overlay, Result<Value, LimitExceeded>) {
+) -> (Box<Overlay>, Result<Value, LimitExceeded>) {
     match &step.work {
         StepWork::Ready(reply) => (overlay, Ok(reply.clone())),
         StepWork::Publish(message) => {

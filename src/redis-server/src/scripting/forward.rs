@@ -94,9 +94,9 @@ pub(super) async fn run(
     protocol: RespVersion,
 ) -> Option<Vec<Value>> {
     let (steps, deadline) = (&job.steps, job.deadline);
-    let first = steps.first()?.keys().next()?;
-    let group = node.group_of(&first).ok().filter(|&group| !node.storage().leads(group))?;
-    let (leader, _) = node.leader_of(&first).filter(|(leader, _)| *leader != node.id())?;
+    let first = steps.first()?.keys.first()?;
+    let group = node.group_of(first).ok().filter(|&group| !node.storage().leads(group))?;
+    let (leader, _) = node.leader_of(first).filter(|(leader, _)| *leader != node.id())?;
     let grant = match &job.actor.caller {
         Ok(Caller::Trusted) => None,
         Ok(Caller::Granted(grant)) => Some(grant.id.clone()),
@@ -122,7 +122,7 @@ pub(super) async fn run(
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.resp_bridge().send_script(leader, &first, request.encode(), respond_by).await {
+        match node.resp_bridge().send_script(leader, first, request.encode(), respond_by).await {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
                 Some(NOT_EXECUTED) | None => return None,
@@ -262,7 +262,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
                 Err(error) => StepWork::Ready(error),
             },
         };
-        steps.push(JobStep { context, work });
+        steps.push(JobStep::new(context, work));
     }
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };

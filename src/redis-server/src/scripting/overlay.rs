@@ -69,7 +69,8 @@ pub(super) struct Savepoint {
     messages: usize,
 }
 
-/// The read set and buffered writes of one attempt of a script or transaction.
+/// The read set and buffered writes of one attempt of a script or transaction. It is large and changes owners often, so
+/// it is always boxed.
 pub(super) struct Overlay {
     node: ClusterNode,
     runtime: Handle,
@@ -116,10 +117,10 @@ impl Overlay {
         (actor, context): (Actor, Context),
         consistency: Consistency,
         deadline: Instant,
-    ) -> Self {
+    ) -> Box<Self> {
         let mut scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
         scratch.record_events(node.namespaces().has_keyspace_events());
-        Self {
+        Box::new(Self {
             node,
             scratch,
             runtime: Handle::current(),
@@ -144,7 +145,7 @@ impl Overlay {
             context,
             is_read_only: false,
             memory: MemoryCheck::default(),
-        }
+        })
     }
 
     pub(super) fn begin(&mut self, actor: &Actor, context: Context, is_read_only: bool) {
@@ -210,8 +211,8 @@ impl Overlay {
         Ok(self.messages.len() - 1)
     }
 
-    pub(super) fn into_messages(self) -> (Option<Publication>, Vec<Message>) {
-        (self.publication, self.messages)
+    pub(super) fn take_messages(&mut self) -> (Option<Publication>, Vec<Message>) {
+        (self.publication.take(), std::mem::take(&mut self.messages))
     }
 
     pub(super) fn into_keys(self) -> Vec<Key> {

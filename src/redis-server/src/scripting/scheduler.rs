@@ -45,6 +45,8 @@ use crate::{command_table, commit_order};
 pub(super) struct JobStep {
     pub(super) context: Context,
     pub(super) work: StepWork,
+    /// The valid keys that the command names or the script call declares.
+    pub(super) keys: Vec<Key>,
 }
 
 /// The work that a step performs.
@@ -112,16 +114,22 @@ impl std::fmt::Debug for ScriptScheduler {
     }
 }
 
-/// The scripts that this node has run or loaded, by SHA-1.
+/// The scripts that this node has run or loaded.
 #[derive(Debug, Default)]
 struct ScriptCache {
-    scripts: BTreeMap<String, Arc<Script>>,
+    by_sha: BTreeMap<String, Arc<Script>>,
+    /// Comparing a text is far cheaper than hashing it. Function libraries are not in this index.
+    by_text: BTreeMap<Bytes, Arc<Script>>,
     bytes: usize,
 }
 
 impl ScriptScheduler {
     pub(super) fn cached(&self, sha: &str) -> Option<Arc<Script>> {
-        self.cache.lock().scripts.get(sha).cloned()
+        self.cache.lock().by_sha.get(sha).cloned()
+    }
+
+    pub(super) fn cached_text(&self, text: &[u8]) -> Option<Arc<Script>> {
+        self.cache.lock().by_text.get(text).cloned()
     }
 
     /// Caches a script. A full cache is cleared first; clients resend scripts after `NOSCRIPT`.
@@ -130,13 +138,18 @@ impl ScriptScheduler {
         if cache.bytes + script.code.len() > SCRIPTS_KNOWN_BYTES_MAX {
             *cache = ScriptCache::default();
         }
-        if cache.scripts.insert(script.sha.clone(), script.clone()).is_none() {
-            cache.bytes += script.code.len();
+        if cache.by_sha.contains_key(&script.sha) {
+            return;
+        }
+        cache.bytes += script.code.len();
+        cache.by_sha.insert(script.sha.clone(), script.clone());
+        if !script.is_library() {
+            cache.by_text.insert(script.text.clone(), script.clone());
         }
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.cache.lock().scripts.len()
+        self.cache.lock().by_sha.len()
     }
 
     pub(super) fn clear_cache(&self) {
@@ -175,13 +188,13 @@ impl ScriptScheduler {
 
     pub(super) async fn run(self: &Arc<Self>, node: &ClusterNode, job: Arc<ScriptJob>) -> JobReplies {
         // A job that cannot write commits nothing, and in a queue it would delay the writers.
-        let first = job.keys().next().filter(|_| !job.is_read_only());
+        let first = job.keys().next().filter(|_| !job.is_read_only()).cloned();
         let (reply_tx, reply_rx) = oneshot::channel();
         let queued = QueuedJob { job, reply_tx };
         match first {
             None => {
                 let (scheduler, node) = (self.clone(), node.clone());
-                task::spawn(async move {
+                task::spawn_with(|| async move {
                     let mut contention = Contention::None;
                     scheduler.execute_batch(&node, vec![queued], &mut contention).await;
                 });
@@ -238,7 +251,10 @@ impl ScriptScheduler {
         let runs_alone = !queued.job.watched.is_empty();
         let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
         match pushed {
-            Pushed::Started(first) => drop(task::spawn(self.clone().serve(node.clone(), key, first))),
+            Pushed::Started(first) => {
+                let (scheduler, node) = (self.clone(), node.clone());
+                task::spawn_with(|| scheduler.serve(node, key, first));
+            }
             Pushed::Queued => {}
             Pushed::QueueFull => {
                 return Err(Value::Error(
@@ -324,14 +340,14 @@ impl ScriptScheduler {
         let mut deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
         let extended = deadline + SCRIPT_EXTENSION_MAX;
         let mut staged = StagedWrites::default();
-        let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).collect();
+        let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).cloned().collect();
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
         let not_committed = |reply| BatchFailure { reply, is_final: false };
         if Instant::now() >= deadline {
             return Err(not_committed(timed_out()));
         }
         let mut latches = None;
-        if *contention != Contention::None && spans_groups(node, &keys) {
+        if *contention != Contention::None && node.spans_groups(&keys) {
             consistency = Consistency::Linearizable;
             if *contention == Contention::Conflicted {
                 keys.sort_unstable();
@@ -385,7 +401,7 @@ impl ScriptScheduler {
             }
             let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
             if overlay.commit(watched, latches.take(), delegation, &mut staged, extended).await? {
-                return Ok((results, overlay.into_messages()));
+                return Ok((results, overlay.take_messages()));
             }
             // The latches must last for another attempt that is as long as this one.
             let hold = if overlay.deadline() > deadline { 2 * started_at.elapsed() } else { Duration::ZERO };
@@ -418,12 +434,6 @@ impl From<Error> for BatchFailure {
     fn from(error: Error) -> Self {
         Self { reply: errors::to_reply(&error), is_final: error.outcome == Some(Outcome::Unknown) }
     }
-}
-
-fn spans_groups(node: &ClusterNode, keys: &[Key]) -> bool {
-    let Some((first, others)) = keys.split_first() else { return false };
-    let group = node.group_of(first).ok();
-    others.iter().any(|key| node.group_of(key).ok() != group)
 }
 
 /// Latches keys until `extension` after the deadline, if there is time for another attempt.
@@ -475,14 +485,14 @@ impl ScriptJob {
         self.steps.iter().any(is_slow)
     }
 
-    fn keys(&self) -> impl Iterator<Item = Key> {
-        self.steps.iter().flat_map(JobStep::keys)
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.steps.iter().flat_map(|step| &step.keys)
     }
 
     /// Returns the job's first keys if they span groups.
     fn shared_keys(&self, node: &ClusterNode) -> Vec<SharedKey> {
-        let keys: Vec<Key> = self.keys().take(SCRIPT_SHARED_KEYS_MAX).collect();
-        if !spans_groups(node, &keys) {
+        let keys: Vec<Key> = self.keys().take(SCRIPT_SHARED_KEYS_MAX).cloned().collect();
+        if !node.spans_groups(&keys) {
             return Vec::new();
         }
         let Ok(group) = node.group_of(&keys[0]) else { return Vec::new() };
@@ -491,6 +501,20 @@ impl ScriptJob {
 }
 
 impl JobStep {
+    pub(super) fn new(context: Context, work: StepWork) -> Self {
+        let key = |name: &Bytes| Key::new(context.namespace, name).ok();
+        let keys = match &work {
+            StepWork::Ready(_) | StepWork::Publish(_) => Vec::new(),
+            StepWork::Script(call) => call.keys.iter().filter_map(key).collect(),
+            StepWork::Data(command, arguments) => {
+                let name = [Bytes::from_static(command.spec.name.as_bytes())];
+                let args: Vec<Bytes> = name.into_iter().chain(arguments.iter().cloned()).collect();
+                command_table::keys(&command.spec, &args).filter_map(key).collect()
+            }
+        };
+        Self { context, work, keys }
+    }
+
     /// Returns whether the step neither writes nor publishes.
     pub(super) fn is_read_only(&self) -> bool {
         match &self.work {
@@ -499,19 +523,6 @@ impl JobStep {
             StepWork::Data(command, _) => !command.spec.writes(),
             StepWork::Script(call) => call.is_read_only,
         }
-    }
-
-    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
-        let names = match &self.work {
-            StepWork::Ready(_) | StepWork::Publish(_) => Vec::new(),
-            StepWork::Script(call) => call.keys.clone(),
-            StepWork::Data(command, arguments) => {
-                let name = [Bytes::from_static(command.spec.name.as_bytes())];
-                let args: Vec<Bytes> = name.into_iter().chain(arguments.iter().cloned()).collect();
-                command_table::keys(&command.spec, &args).cloned().collect()
-            }
-        };
-        names.into_iter().filter_map(|name| Key::new(self.context.namespace, &name).ok())
     }
 }
 

@@ -67,17 +67,18 @@ impl WorkerPool {
         deadline: Instant,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(T, OwnedSemaphorePermit), WorkerError> {
-        let share =
-            timeout_at(deadline, self.shares.acquire(owner)).await.map_err(|_| WorkerError::TimedOut)?;
-        let (done, result) = oneshot::channel();
-        let work = Box::new(move || {
-            if !done.is_closed() {
-                drop(done.send((work(), share)));
-            }
-        });
-        self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
-        let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
-        result.map_err(|_| WorkerError::Panicked)
+        let run = async {
+            let share = self.shares.acquire(owner).await;
+            let (done, result) = oneshot::channel();
+            let work = Box::new(move || {
+                if !done.is_closed() {
+                    drop(done.send((work(), share)));
+                }
+            });
+            self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
+            result.await.map_err(|_| WorkerError::Panicked)
+        };
+        timeout_at(deadline, run).await.map_err(|_| WorkerError::TimedOut)?
     }
 }
 

@@ -250,7 +250,7 @@ impl DryRun {
             if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
                 self.omitted.remove(key);
             }
-            let was_absent = self.read.get(key).is_some_and(Option::is_none);
+            let was_absent = self.read.get(key).is_some_and(Option::is_none) && !self.created.contains(key);
             if was_absent && self.map.keyspace.find(KeyLocation::of(key)).is_some() {
                 self.created.insert(key.clone());
             }

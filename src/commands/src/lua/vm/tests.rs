@@ -336,6 +336,23 @@ fn libraries_that_could_keep_state_are_loaded_for_each_call() {
 }
 
 #[test]
+fn scripts_keep_no_state_in_their_environment() {
+    for write in [
+        "KEYS.x = 1 ARGV.x = 1 setmetatable(ARGV, {__index = {y = 1}})",
+        "x = 1",
+        "rawset(_G, 'x', 1)",
+        "table.insert(_G, 1)",
+        "setmetatable(_G, {})",
+        "getmetatable(_G).__index.x = 1",
+    ] {
+        reply(write);
+        let is_clean =
+            "return not (KEYS.x or ARGV.x or ARGV.y or next(_G) or pcall(function() return x end))";
+        assert_eq!(reply(is_clean), Value::Int(1), "{write}");
+    }
+}
+
+#[test]
 fn server_is_an_alias_of_redis() {
     assert_eq!(reply("return server == redis"), Value::Int(1));
     let library = load_library(b"#!lua name=lib\nserver.register_function('f', function() end)").unwrap();

@@ -26,7 +26,7 @@ fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
             slot: None,
             origin: Origin::remote(Weak::new()),
         },
-        steps: vec![JobStep { context, work: StepWork::Data(command, vec![Bytes::from_static(b"key")]) }],
+        steps: vec![JobStep::new(context, StepWork::Data(command, vec![Bytes::from_static(b"key")]))],
         watched: Vec::new(),
         is_transaction: false,
         delegator: None,
