@@ -149,7 +149,7 @@ pub const HEAVY_READS_PER_TOKEN_MAX: usize = quorate_base::limits::SLICED_JOBS_M
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Number of a cross-group script's first keys by which it can join the queue of other scripts.
 pub const SCRIPT_SHARED_KEYS_MAX: usize = 16;
-/// Maximum number of keys that a batch of scripts may read or write.
+/// Maximum number of keys that a batch of scripts may read or write, besides those that a transaction's commands name.
 pub const SCRIPT_KEYS_MAX: usize = 65_536;
 /// Number of keys that `FLUSHDB` in a script or transaction reads at once.
 pub const SCRIPT_FLUSH_READ_KEYS: usize = 512;

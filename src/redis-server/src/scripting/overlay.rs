@@ -87,6 +87,8 @@ pub(super) struct Overlay {
     write_budget: ReplyBudget,
     /// The read set: for each key read, the condition that it is unchanged.
     read_set: Vec<(Key, Condition)>,
+    /// The limit on the length of `read_set`.
+    keys_max: usize,
     /// The total length of the keys in `read_set`. A missing key takes no memory in `scratch`.
     read_key_bytes: u64,
     read_requests: usize,
@@ -116,6 +118,7 @@ impl Overlay {
         node: ClusterNode,
         (actor, context): (Actor, Context),
         consistency: Consistency,
+        keys_max: usize,
         deadline: Instant,
     ) -> Box<Self> {
         let mut scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
@@ -131,6 +134,7 @@ impl Overlay {
             publication: None,
             write_budget: ReplyBudget::new(SCRIPT_WRITE_BYTES_MAX),
             read_set: Vec::new(),
+            keys_max,
             read_key_bytes: 0,
             read_requests: 0,
             is_outdated: false,
@@ -285,7 +289,7 @@ impl Overlay {
         }
         let own_bytes =
             self.scratch.bytes().saturating_sub(self.shared_bytes + self.largest_result_bytes as u64);
-        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX
+        if self.read_set.len() + keys.len() > self.keys_max
             || own_bytes.max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
         {
             let detail = format!(

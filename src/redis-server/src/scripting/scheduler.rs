@@ -34,8 +34,8 @@ use super::thread_pool::{Owner, WorkerError, WorkerPool};
 use super::{execute, forward};
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
-    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_RESULTS_BYTES_MAX,
-    SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
+    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_KEYS_MAX,
+    SCRIPT_RESULTS_BYTES_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
 };
 use crate::shares::Shares;
 use crate::{command_table, commit_order};
@@ -341,6 +341,7 @@ impl ScriptScheduler {
         let extended = deadline + SCRIPT_EXTENSION_MAX;
         let mut staged = StagedWrites::default();
         let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).cloned().collect();
+        let keys_max = jobs.iter().map(|job| job.keys_max()).max().unwrap_or(0);
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
         let not_committed = |reply| BatchFailure { reply, is_final: false };
         if Instant::now() >= deadline {
@@ -358,7 +359,7 @@ impl ScriptScheduler {
         loop {
             let started_at = Instant::now();
             let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
-            let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
+            let mut overlay = Overlay::new(node.clone(), identity, consistency, keys_max, deadline);
             if let Some(latches) = latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
                 overlay.lock_expiry(&expiring_hashes, latches).await.map_err(not_committed)?;
             }
@@ -487,6 +488,13 @@ impl ScriptJob {
 
     fn keys(&self) -> impl Iterator<Item = &Key> {
         self.steps.iter().flat_map(|step| &step.keys)
+    }
+
+    /// Returns how many keys the job may access. The keys that its commands name are limited by the size of the request
+    /// alone, as they are when the commands go directly to the log.
+    fn keys_max(&self) -> usize {
+        let commands = self.steps.iter().filter(|step| matches!(step.work, StepWork::Data(..)));
+        SCRIPT_KEYS_MAX + commands.map(|step| step.keys.len()).sum::<usize>()
     }
 
     /// Returns the job's first keys if they span groups.

@@ -1,4 +1,4 @@
-//! Tests of panics in the script worker threads of a real node.
+//! Tests of the script scheduler on a real node: panics in worker threads, and the limit on keys.
 
 use std::net::SocketAddr;
 use std::sync::Weak;
@@ -18,6 +18,10 @@ fn plan_panic(_: &Context, _: &[Bytes]) -> Result<Plan, Value> {
 }
 
 fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
+    job_of(vec![StepWork::Data(command, vec![Bytes::from_static(b"key")])])
+}
+
+fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
     let context =
         Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0, caller: 0 };
     Arc::new(ScriptJob {
@@ -26,7 +30,7 @@ fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
             slot: None,
             origin: Origin::remote(Weak::new()),
         },
-        steps: vec![JobStep::new(context, StepWork::Data(command, vec![Bytes::from_static(b"key")]))],
+        steps: work.into_iter().map(|work| JobStep::new(context, work)).collect(),
         watched: Vec::new(),
         is_transaction: false,
         delegator: None,
@@ -34,8 +38,7 @@ fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
     })
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn worker_panic_fails_one_request_and_is_counted() {
+async fn start_node() -> (ClusterNode, tempfile::TempDir) {
     let (dir, address) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
     let data_dir = dir.path().to_owned();
     let config = Config {
@@ -54,7 +57,35 @@ async fn worker_panic_fails_one_request_and_is_counted() {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.unwrap();
+    (node, dir)
+}
 
+/// A real `MULTI` of this size would exceed its time limit in a debug build. The key limit is the same for every job.
+#[tokio::test(flavor = "multi_thread")]
+async fn key_limit_applies_to_scripts_but_not_to_commands() {
+    let (node, _dir) = start_node().await;
+    let scripts = Arc::new(ScriptScheduler::default());
+    let keys: Vec<Bytes> = (0..70_000).map(|number| format!("k{number}").into()).collect();
+    let command = |name: &str, key: &Bytes| {
+        let command = quorate_commands::commands::find(name.as_bytes()).unwrap();
+        StepWork::Data(command, vec![key.clone(), Bytes::from_static(b"v")])
+    };
+    let mut work: Vec<StepWork> = keys.iter().map(|key| command("set", key)).collect();
+    work.push(command("msetnx", &keys[0]));
+    let mut replies = scripts.run(&node, job_of(work)).await.unwrap();
+    assert_eq!(replies.pop(), Some(Value::Int(0)));
+    assert!(replies == vec![Value::OK; keys.len()]);
+
+    let script = Arc::new(Script::parse(b"return 1").unwrap());
+    let call = ScriptCall { script, keys, arguments: Vec::new(), is_read_only: false, function: None };
+    let refused = scripts.run(&node, job_of(vec![StepWork::Script(call)])).await;
+    assert!(matches!(&refused, Err(Value::Error(text)) if text.contains("too many keys")), "{refused:?}");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_panic_fails_one_request_and_is_counted() {
+    let (node, _dir) = start_node().await;
     let (scripts, incr) =
         (Arc::new(ScriptScheduler::default()), quorate_commands::commands::find(b"incr").unwrap());
     let (panics_before, rounds) = (task_supervision::panics(), quorate_base::blocking::cores() as i64 + 1);
