@@ -198,14 +198,14 @@ impl Node {
     }
 
     /// Traces reads, and charges them to the rate limits.
-    fn admit_reads(&self, reads: &[Read]) -> Result<()> {
+    pub(crate) fn admit_reads(&self, reads: &[Read]) -> Result<()> {
         let Some(first) = reads.first() else { return Ok(()) };
         trace::record_access(AccessKind::Read, reads.len(), Some(&first.key));
         let namespaces = reads.iter().map(|read| read.key.namespace());
         self.inner.requests.check_rate_limits(namespaces).map_err(Error::without_outcome)
     }
 
-    fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
+    pub(crate) fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
         assert_eq!(found.len(), reads.len(), "invariant 39: each read gets its own result");
         self.inner.requests.lookups.count(&found);
         self.inner.requests.operations.read(reads, &found);

@@ -92,6 +92,7 @@ pub struct Reads {
     refreshing: AtomicBool,
     /// The number of keys and scan pages read from this replica.
     lookups: AtomicU64,
+    read_index_requests: AtomicU64,
 }
 
 impl Reads {
@@ -114,6 +115,7 @@ impl Reads {
             missed_read_index: AtomicU64::new(0),
             refreshing: AtomicBool::new(false),
             lookups: AtomicU64::new(0),
+            read_index_requests: AtomicU64::new(0),
         }
     }
 
@@ -121,9 +123,15 @@ impl Reads {
         self.lookups.load(Ordering::Relaxed)
     }
 
+    /// Returns how often [`Self::read_index`] has been called. A call usually takes one round trip.
+    pub fn read_index_requests(&self) -> u64 {
+        self.read_index_requests.load(Ordering::Relaxed)
+    }
+
     /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader only. With
     /// `lease`, a valid leader lease replaces the round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
+        self.read_index_requests.fetch_add(1, Ordering::Relaxed);
         self.batcher.async_writes.await_settled().await;
         #[cfg(feature = "mutants")]
         if let Some(index) =

@@ -46,6 +46,11 @@ impl Functions {
         Ok(self.read_versioned().await.map_err(nothing_written)?.libraries)
     }
 
+    /// Returns this node's copy of the libraries. It is current if [`Self::read`] returns the same `Arc`.
+    pub fn unconfirmed(&self) -> Arc<Libraries> {
+        self.copy.lock().libraries.clone()
+    }
+
     /// Applies `change` by compare-and-set, and again after a conflict. Nothing is written if `change` fails, which the inner
     /// result reports, or if it leaves the libraries as they are.
     ///

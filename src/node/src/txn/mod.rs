@@ -13,6 +13,7 @@ pub(crate) mod consistent_read;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
+mod optimistic_read;
 pub(crate) mod pipeline;
 pub mod resolver;
 pub(crate) mod staged_writes;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::try_join;
 use quorate_base::integer::parse_integer;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::commands::args::is_keyword;
@@ -12,6 +14,7 @@ use quorate_commands::lua::{Script, ScriptCall};
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
+use quorate_common::functions::Libraries;
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::{Instant, timeout_at};
@@ -41,9 +44,46 @@ const HELP: &[&str] = &[
 /// Executes a batch of `EVAL script numkeys [key ...] [argument ...]` calls and variants, usually in one
 /// commit. Returns the replies of a prefix of the calls, at least one. The remaining calls were not executed.
 pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Vec<Value> {
+    let Some(copy) = read_only_libraries(call, requests) else {
+        return eval_with(call, LibraryView::default(), requests).await;
+    };
+    // Functions that cannot write run while the libraries are confirmed, because their replies can be discarded.
+    let functions = call.node.functions();
+    let confirm = async {
+        match functions.read().await {
+            Ok(current) if Arc::ptr_eq(&current, &copy) => Ok(()),
+            other => Err(LibraryView::of(other.map_err(Value::from))),
+        }
+    };
+    let execute = eval_with(call, LibraryView::of(Ok(copy.clone())), requests).map(Ok);
+    match Box::pin(try_join(confirm, execute)).await {
+        Ok(((), replies)) => replies,
+        Err(current) => eval_with(call, current, requests).await,
+    }
+}
+
+/// Returns this node's unconfirmed copy of the libraries if, according to it, all calls are of read-only functions.
+fn read_only_libraries(call: &Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Option<Arc<Libraries>> {
+    if !requests.iter().all(|(variant, _)| matches!(variant.source, ScriptSource::Function)) {
+        return None;
+    }
+    let copy = call.node.functions().unconfirmed();
+    for (_, arguments) in requests {
+        let (_, function) = copy.function(call.context.namespace, arguments.first()?)?;
+        if !lua::only_reads(function) {
+            return None;
+        }
+    }
+    Some(copy)
+}
+
+async fn eval_with(
+    call: &mut Call<'_>,
+    mut libraries: LibraryView,
+    requests: &[(EvalVariant, &[Bytes])],
+) -> Vec<Value> {
     let (mut rejections, mut scripts) =
         (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
-    let mut libraries = LibraryView::default();
     for &(variant, arguments) in requests {
         match script_call(call, &mut libraries, call.context.namespace, variant, arguments).await {
             Ok(script) => {

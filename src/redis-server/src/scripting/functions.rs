@@ -69,6 +69,10 @@ enum Change {
 pub(super) struct LibraryView(Option<Result<Arc<Libraries>, Value>>);
 
 impl LibraryView {
+    pub(super) fn of(libraries: Result<Arc<Libraries>, Value>) -> Self {
+        Self(Some(libraries))
+    }
+
     async fn libraries(&mut self, call: &Call<'_>) -> Result<&mut Arc<Libraries>, Value> {
         let read = match self.0.take() {
             Some(read) => read,

@@ -298,15 +298,12 @@ impl Overlay {
             );
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
-        let consistency = self.consistency;
-        let max_staleness = None;
-        let reads = keys.iter().map(|key| Read {
-            key: key.clone(),
-            consistency,
-            max_staleness,
-            part: ValuePart::UnlessLarge,
-        });
-        let found = self.node.read_consistent(&reads.collect::<Vec<_>>(), self.deadline).await;
+        let read = |key: &Key| Read::new(key.clone(), self.consistency, ValuePart::UnlessLarge);
+        let reads: Vec<Read> = keys.iter().map(read).collect();
+        let found = match self.consistency {
+            Consistency::Local => self.node.read_optimistically(reads, self.deadline).await,
+            _ => self.node.read_consistent(&reads, self.deadline).await,
+        };
         self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
             let found = found.map_err(|error| match too_large {
