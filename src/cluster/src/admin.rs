@@ -74,14 +74,14 @@ impl AdminClient {
         deadline: Instant,
     ) -> Result<T> {
         loop {
-            let target = self.requests.presumed_leader(group).or_else(|| self.any_replica(group));
+            let target = self.requests.router.presumed_leader(group).or_else(|| self.any_replica(group));
             let response = match target {
                 Some(node) => self.call_node(node, request, left(deadline)).await,
                 None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
             };
             match response {
                 Err(error) if is_retryable(&error) && Instant::now() + ROUTE_PAUSE < deadline => {
-                    self.requests.cache_leader(group, error.leader);
+                    self.requests.router.cache_leader(group, error.leader);
                     tokio::time::sleep(ROUTE_PAUSE).await;
                 }
                 other => return other.map_err(|error| error.group(group)),
@@ -103,7 +103,7 @@ impl AdminClient {
     }
 
     fn any_replica(&self, group: GroupId) -> Option<NodeId> {
-        let replicas = match (self.requests.metadata(), group) {
+        let replicas = match (self.requests.router.metadata(), group) {
             (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect::<Vec<_>>(),
             (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
             // A restarted node has no metadata until it learns the commit index from a leader. No leader
@@ -113,7 +113,7 @@ impl AdminClient {
             (None, _) => return None,
         };
         let replicas: Vec<NodeId> =
-            replicas.into_iter().filter(|&node| !self.requests.is_unresponsive(node)).collect();
+            replicas.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect();
         replicas.get(random::below(replicas.len())).copied()
     }
 
@@ -130,7 +130,7 @@ impl AdminClient {
 
     /// Returns the other nodes that are reachable, are not shutting down and have free disk space.
     pub(crate) async fn nodes_with_free_space(&self) -> BTreeSet<NodeId> {
-        let Some(metadata) = self.requests.metadata() else { return BTreeSet::new() };
+        let Some(metadata) = self.requests.router.metadata() else { return BTreeSet::new() };
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
         let requests = others.map(async |node| {
             let view: Result<NodeView> = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await;

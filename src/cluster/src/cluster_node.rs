@@ -135,7 +135,7 @@ impl ClusterNode {
     /// # Errors
     /// Fails if this node has not joined a cluster.
     pub async fn cluster_slow_log(&self) -> Result<(Vec<SlowRequest>, Vec<NodeId>)> {
-        let metadata = self.control.requests.require_metadata()?;
+        let metadata = self.control.requests.router.require_metadata()?;
         let admin = &self.control.admin;
         let request = AdminRequest::SlowLog;
         let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();

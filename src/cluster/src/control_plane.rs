@@ -211,7 +211,7 @@ impl ControlPlane {
                 json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
             }
             AdminRequest::PauseTxns { ms } => {
-                self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
+                self.requests.coordinator.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
                 json_response(&())
             }
             AdminRequest::Checkpoint { group, id, base_versions } => {

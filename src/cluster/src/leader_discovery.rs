@@ -41,12 +41,16 @@ impl LeaderDiscovery {
         loop {
             self.refresh_leaders().await;
             tokio::time::sleep(LEADERS_INTERVAL).await;
-            if self.remote_groups().into_iter().any(|group| self.requests.known_leader(group).is_none()) {
+            if self
+                .remote_groups()
+                .into_iter()
+                .any(|group| self.requests.router.known_leader(group).is_none())
+            {
                 continue;
             }
             tokio::select! {
                 _ = changed.changed() => {}
-                () = self.requests.leader_refresh_requested() => {}
+                () = self.requests.router.leader_refresh_requested() => {}
             }
         }
     }
@@ -58,14 +62,15 @@ impl LeaderDiscovery {
             self.admin.query_led_groups(metadata.nodes.keys().filter(|&&node| node != self.storage.id)).await;
         for group in elsewhere {
             match leader_of(group, &responses) {
-                Some((leader, _)) => self.requests.cache_leader(group, Some(leader)),
+                Some((leader, _)) => self.requests.router.cache_leader(group, Some(leader)),
                 // The cached leader reports that it no longer leads, and its successor has not responded.
                 None if self
                     .requests
+                    .router
                     .known_leader(group)
                     .is_some_and(|known| responses.contains_key(&known)) =>
                 {
-                    self.requests.cache_leader(group, None);
+                    self.requests.router.cache_leader(group, None);
                 }
                 None => {}
             }

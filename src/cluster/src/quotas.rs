@@ -31,10 +31,10 @@ impl Quotas {
         for iteration in 0.. {
             let metadata = self.metadata.get();
             if let Some(metadata) = &metadata {
-                self.requests.rates.set(metadata.rates());
+                self.requests.writer.admission.rates.set(metadata.rates());
                 self.node.read_through().configure(metadata);
             }
-            let others = self.requests.memory_max.lock().clone();
+            let others = self.requests.writer.admission.memory_max.lock().clone();
             let memory_max =
                 others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
             let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));

@@ -266,7 +266,7 @@ impl Sentinel {
 
     /// Returns the states of the nodes that respond in time.
     async fn query_states(&self, mut nodes: Vec<NodeId>) -> Vec<(NodeId, SentinelState)> {
-        nodes.retain(|&node| !self.requests.is_unresponsive(node));
+        nodes.retain(|&node| !self.requests.router.is_unresponsive(node));
         let mut queries = Vec::with_capacity(nodes.len());
         for node in nodes {
             queries.push(async move {
@@ -335,7 +335,8 @@ impl Sentinel {
     /// Returns whether nothing suggests that the master is being replaced. A broken connection is the earliest sign.
     fn is_settled(&self, master: &SentinelNode) -> bool {
         let is_connected = master.id == self.storage.id
-            || (self.storage.transport.reaches(master.id) && !self.requests.is_unresponsive(master.id));
+            || (self.storage.transport.reaches(master.id)
+                && !self.requests.router.is_unresponsive(master.id));
         let is_current =
             self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.status().caught_up_within(0));
         !master.is_down && is_connected && is_current

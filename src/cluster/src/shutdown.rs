@@ -62,7 +62,7 @@ impl ClusterNode {
     /// after [`Storage::drain`]. Returns `false`, and does nothing, if no other node is reachable.
     pub async fn transfer_roles(&self, deadline: Instant) -> bool {
         let storage = self.storage();
-        let Some(metadata) = self.requests().metadata() else { return false };
+        let Some(metadata) = self.requests().router.metadata() else { return false };
         if !metadata.nodes.keys().any(|&node| node != storage.id && storage.transport.reaches(node)) {
             return false;
         }

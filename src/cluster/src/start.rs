@@ -142,7 +142,7 @@ impl ControlPlane {
         );
         run("snapshots", Box::pin(storage.clone().take_snapshots()));
         run("replica repair", Box::pin(storage.clone().repair_groups()));
-        run("transaction recovery", Box::pin(self.requests.clone().resolve_txns()));
+        run("transaction recovery", Box::pin(self.requests.resolver.clone().resolve_txns()));
         run("watch notifications", Box::pin(self.node.watches().clone().dispatch_changes()));
         let tokens = self.node.tokens().clone();
         let learn_tokens = move |found| tokens.learn_tokens(found);

@@ -78,7 +78,7 @@ impl Starting {
             // Forming a cluster can take long, and the error tells the operator which nodes are missing.
             return storage.bootstrap_wait.lock().is_none();
         }
-        node.requests().metadata().is_none() || node.authenticator().awaits_first_confirmation()
+        node.requests().router.metadata().is_none() || node.authenticator().awaits_first_confirmation()
     }
 
     /// Starts the node as [`ClusterNode::start`] does. From then on, [`Self::node`] returns it.

@@ -44,7 +44,7 @@ impl Node {
         let storage = Arc::new(storage);
         let config = storage.config.clone();
         let authenticator = Arc::new(authenticator);
-        let requests = Requests::new(config.clone(), storage.clone());
+        let requests = Requests::new(storage.clone());
         let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
         let tokens = Arc::new(Tokens::new(requests.clone(), metadata_store.clone(), authenticator.clone()));
         let functions = Arc::new(Functions::new(metadata_store.clone()));
@@ -98,7 +98,7 @@ impl Node {
     /// Resolves a namespace name to its id. Fails with `unknown-namespace`, or with `not-ready` if the node
     /// is not in a cluster.
     pub fn namespace(&self, name: &str) -> Result<NamespaceId> {
-        let metadata = self.inner.requests.require_metadata()?;
+        let metadata = self.inner.requests.router.require_metadata()?;
         metadata.namespace(name).ok_or_else(|| {
             Error::not_applied(ErrorKind::UnknownNamespace, format!("no namespace {name:?} in this cluster"))
         })
@@ -106,7 +106,7 @@ impl Node {
 
     /// Returns the group that owns a key according to the local slot table.
     pub fn group_of(&self, key: &Key) -> Result<GroupId> {
-        self.inner.requests.group_of(key.slot())
+        self.inner.requests.router.group_of(key.slot())
     }
 
     /// Executes one write on the leader of the key's group.
@@ -158,6 +158,8 @@ impl Node {
         trace::record_access(AccessKind::Write, writes.len(), first.key());
         self.inner
             .requests
+            .writer
+            .admission
             .check_rate_limits(writes.iter().filter_map(|write| Some(write.key()?.namespace())))
     }
 
@@ -178,7 +180,7 @@ impl Node {
         if let Err(error) = self.admit_reads(&reads) {
             return vec![Err(error); reads.len()];
         }
-        let found = self.inner.requests.read_many(&reads, deadline).await;
+        let found = self.inner.requests.reader.read_many(&reads, deadline).await;
         self.count_reads(&reads, found)
     }
 
@@ -193,7 +195,7 @@ impl Node {
         if let Err(error) = self.admit_reads(reads) {
             return Completed { results: vec![Err(error); reads.len()], stop: None };
         }
-        let found = self.inner.requests.read_pipeline(reads, required, deadline).await;
+        let found = self.inner.requests.reader.read_pipeline(reads, required, deadline).await;
         Completed::prefix(self.count_reads(&reads[..found.len()], found), reads.len())
     }
 
@@ -202,7 +204,7 @@ impl Node {
         let Some(first) = reads.first() else { return Ok(()) };
         trace::record_access(AccessKind::Read, reads.len(), Some(&first.key));
         let namespaces = reads.iter().map(|read| read.key.namespace());
-        self.inner.requests.check_rate_limits(namespaces).map_err(Error::without_outcome)
+        self.inner.requests.writer.admission.check_rate_limits(namespaces).map_err(Error::without_outcome)
     }
 
     pub(crate) fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
@@ -214,7 +216,8 @@ impl Node {
 
     /// Returns whether the keys belong to more than one group according to the local slot table.
     pub fn spans_groups(&self, keys: &[Key]) -> bool {
-        keys.len() > 1 && matches!(self.inner.requests.group_of_keys(keys.iter().map(Key::slot)), Ok(None))
+        keys.len() > 1
+            && matches!(self.inner.requests.router.group_of_keys(keys.iter().map(Key::slot)), Ok(None))
     }
 
     /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0
@@ -263,7 +266,7 @@ impl Node {
 
     /// Returns whether all the conditions are true at a single, current point in time.
     pub async fn are_unchanged(&self, watched: &[(Key, Condition)], deadline: Instant) -> Result<bool> {
-        self.inner.requests.are_unchanged(watched, deadline).await.map_err(Error::without_outcome)
+        self.inner.requests.reader.are_unchanged(watched, deadline).await.map_err(Error::without_outcome)
     }
 
     /// Returns the next page of a scan of a namespace's keys. Fails with `bad-request` if the cursor is
@@ -276,7 +279,7 @@ impl Node {
     pub async fn scan_prefix(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
         let consistency = scan.consistency;
         trace::record_access(AccessKind::Scan, 0, None);
-        let page = self.inner.requests.scan(scan, prefix, deadline).await;
+        let page = self.inner.requests.reader.scan(scan, prefix, deadline).await;
         self.inner.requests.operations.scanned(consistency, page.is_err());
         page
     }
@@ -285,7 +288,7 @@ impl Node {
     /// moments later.
     pub async fn count(&self, scope: Scope, deadline: Instant) -> Result<BTreeMap<NamespaceId, KeyCount>> {
         trace::record_access(AccessKind::Scan, 0, None);
-        self.inner.requests.count(scope, deadline).await
+        self.inner.requests.reader.count(scope, deadline).await
     }
 
     /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across groups. If only some
@@ -334,7 +337,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Option<Key>> {
         trace::record_access(AccessKind::Scan, 0, None);
-        self.inner.requests.random_key(namespace, scope, deadline).await
+        self.inner.requests.reader.random_key(namespace, scope, deadline).await
     }
 
     /// Returns the number of keyspace hits and misses for this node's clients.
@@ -352,7 +355,7 @@ impl Node {
     /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged. `None` stands
     /// for all namespaces.
     pub fn syncs_writes(&self, namespace: Option<NamespaceId>) -> bool {
-        self.inner.requests.metadata().is_some_and(|metadata| match namespace {
+        self.inner.requests.router.metadata().is_some_and(|metadata| match namespace {
             Some(namespace) => metadata.replication_of(namespace) == ReplicationMode::Sync,
             None => !metadata.defers_syncs(),
         })
@@ -385,6 +388,7 @@ impl Node {
     pub fn data_groups(&self) -> Vec<GroupId> {
         self.inner
             .requests
+            .router
             .metadata()
             .map(|metadata| metadata.groups.keys().copied().collect())
             .unwrap_or_default()
@@ -392,13 +396,13 @@ impl Node {
 
     /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
     pub fn has_failed(&self, node: NodeId) -> bool {
-        self.inner.requests.has_failed(node)
+        self.inner.requests.router.has_failed(node)
     }
 
     /// Returns the leader of a key's group and its HTTP address, for redirects. Returns `None` if no leader
     /// is known, or the leader is unresponsive.
     pub fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
-        self.inner.requests.leader_of(key)
+        self.inner.requests.router.leader_of(key)
     }
 
     /// Returns the replicas, the disk and the memory of this node.

@@ -73,7 +73,9 @@ impl BlockedKeys {
         let time = WaitingTime { since, last_attempt };
         let mut groups: Vec<(GroupId, Vec<Key>)> = Vec::new();
         for key in keys {
-            let Ok(group) = self.requests.group_of(key.slot()) else { return sleep(ROUTE_PAUSE).await };
+            let Ok(group) = self.requests.router.group_of(key.slot()) else {
+                return sleep(ROUTE_PAUSE).await;
+            };
             match groups.iter_mut().find(|(other, _)| *other == group) {
                 Some((_, keys)) => keys.push(key.clone()),
                 None => groups.push((group, vec![key.clone()])),
@@ -91,7 +93,9 @@ impl BlockedKeys {
             return replica.await_elements(&keys, time).await;
         }
         let [waited_ms, tried_ms] = [time.since, time.last_attempt].map(|at| at.elapsed().as_millis() as u64);
-        let Some(leader) = self.requests.presumed_leader(group) else { return sleep(ROUTE_PAUSE).await };
+        let Some(leader) = self.requests.router.presumed_leader(group) else {
+            return sleep(ROUTE_PAUSE).await;
+        };
         let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let wait = (self.storage.id, random::bits64());
         let cancellation = Some(WaitRequest::CancelWait { group, keys: keys.clone(), wait });
@@ -102,7 +106,7 @@ impl BlockedKeys {
             biased;
             has_ended = send(&self.storage.transport, leader, &request, within) => has_ended,
             // A paused leader cannot report the elements that are pushed at its successor.
-            () = self.requests.await_failure(leader) => false,
+            () = self.requests.router.await_failure(leader) => false,
         };
         if has_ended {
             remote.cancellation.take();
@@ -162,7 +166,7 @@ impl BlockedKeys {
         let mut health = self.storage.transport.watch_health();
         health.mark_unchanged();
         while health.changed().await.is_ok() {
-            if self.requests.is_unresponsive(node) || !self.storage.transport.reaches(node) {
+            if self.requests.router.is_unresponsive(node) || !self.storage.transport.reaches(node) {
                 return;
             }
         }

@@ -17,3 +17,7 @@ pub fn partly_applied(error: Error) -> Error {
 pub fn conflict(detail: String) -> Error {
     Error::not_applied(ErrorKind::Conflict, detail)
 }
+
+pub(crate) fn no_key() -> Error {
+    Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
+}

@@ -136,7 +136,7 @@ impl FillLeases<'_> {
     /// Waits until the node that owns a lease is down. Never completes for the lease of a client.
     async fn await_owner_down(&self, owner: &str) {
         let Ok(node) = owner.parse::<NodeId>() else { return std::future::pending().await };
-        self.node.inner.requests.await_health(node, |health| health.state == PeerState::Down).await;
+        self.node.inner.requests.router.await_health(node, |health| health.state == PeerState::Down).await;
     }
 
     /// Acquires a fill lease, provided that it is free and the key has not changed since it was read. Otherwise returns

@@ -47,7 +47,7 @@ impl Requests {
             let writes = chunks.into_iter().map(async |(group, keys)| {
                 let import = Command::Import(Import { replaces, keys });
                 let batch = Batch::new(&[&import]);
-                (group, import, self.write_group(group, batch, deadline).await)
+                (group, import, self.writer.write_group(group, batch, deadline).await)
             });
             for (group, import, response) in join_all(writes).await {
                 match counts_of(group, response, deadline).map_err(partly_applied)? {
@@ -79,16 +79,17 @@ impl Requests {
     ) -> Result<ImportCounts> {
         if sequence == 0 && !replaces {
             let reads = [Read::new(key.key.clone(), Consistency::Linearizable, ValuePart::Metadata)];
-            let found = self.read_many(&reads, deadline).await.pop().transpose().map_err(nothing_written)?;
+            let found =
+                self.reader.read_many(&reads, deadline).await.pop().transpose().map_err(nothing_written)?;
             if found.is_some_and(|found| found.entry.is_some()) {
                 return Ok(ImportCounts { written: 0, existing: 1 });
             }
         }
-        let group = self.group_of(key.key.slot())?;
+        let group = self.router.group_of(key.key.slot())?;
         let ends_value = is_last(&chunk);
-        let start = (sequence == 0).then(|| self.imported_start(key.key.namespace(), stored_bytes));
+        let start = (sequence == 0).then(|| self.writer.imported_start(key.key.namespace(), stored_bytes));
         let batch = Batch::new(&[Command::Stage(Stage { id, sequence, start, chunk })]);
-        let mut written = self.write_group(group, batch, deadline).await.map_err(nothing_written)?;
+        let mut written = self.writer.write_group(group, batch, deadline).await.map_err(nothing_written)?;
         match written.replies.pop() {
             Some(Reply::Length(chunks)) if chunks > sequence => {}
             Some(Reply::Rejected(Rejection::InvalidArgument(reason))) => {
@@ -116,7 +117,7 @@ impl Requests {
         // For each group, the index and size of the chunk being filled.
         let mut open: BTreeMap<GroupId, (usize, usize)> = BTreeMap::new();
         for copied in keys {
-            let (group, bytes) = (self.group_of(copied.key.slot())?, copied.bytes());
+            let (group, bytes) = (self.router.group_of(copied.key.slot())?, copied.bytes());
             let chunk = match open.get_mut(&group) {
                 Some((chunk, size)) if *size + bytes <= IMPORT_CHUNK_BYTES => {
                     *size += bytes;

@@ -180,7 +180,7 @@ impl Locks<'_> {
     pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
-        let found = self.node.inner.requests.read_many(&[read], deadline).await.into_iter().next();
+        let found = self.node.inner.requests.reader.read_many(&[read], deadline).await.into_iter().next();
         let none = || {
             Err(Error::of_read(
                 ErrorKind::Internal,

@@ -32,16 +32,22 @@ impl Node {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
                 let holder = from.node;
                 // A release that overtook its request would leave the keys latched until the deadline.
-                spawn_in_order(async move { requests.serve_latch(holder, request, responder).await });
+                spawn_in_order(
+                    async move { requests.coordinator.serve_latch(holder, request, responder).await },
+                );
             }
             rpc::TXN_HEARTBEAT => {
-                self.inner.requests.txn_heartbeats.record(wire::decode(body, Decoder::value)?, from.node);
+                self.inner
+                    .requests
+                    .resolver
+                    .txn_heartbeats
+                    .record(wire::decode(body, Decoder::value)?, from.node);
                 responder.send(Bytes::new());
             }
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
-                task::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
+                task::spawn(async move { responder.send(requests.views.serve_peer_view(request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
@@ -96,7 +102,7 @@ impl Node {
     }
 
     fn is_cleared_member(&self, group: GroupId) -> bool {
-        let metadata = self.inner.requests.metadata();
+        let metadata = self.inner.requests.router.metadata();
         let is_member = metadata.is_some_and(|metadata| {
             metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&self.inner.storage.id))
         });
@@ -122,7 +128,7 @@ impl Node {
         let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
         let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
         let work = async move {
-            let outcome = requests.serve_write(group, batch, deadline_in(timeout_ms)).await;
+            let outcome = requests.writer.serve_write(group, batch, deadline_in(timeout_ms)).await;
             responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
         };
         task::spawn(work.instrument(span));
@@ -133,8 +139,8 @@ impl Node {
         let (trace, read) = rpc::traced(body, rpc::read)?;
         let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
         let work = async move {
-            let outcome = requests.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
-            responder.send(requests.encode_for_peer(read, outcome).await);
+            let outcome = requests.reader.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
+            responder.send(requests.views.clone().encode_for_peer(read, outcome).await);
         };
         task::spawn(work.instrument(span));
         Ok(())
@@ -154,7 +160,7 @@ impl Node {
     fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {
         let requests = self.inner.requests.clone();
         task::spawn(async move {
-            let read_indexes = requests.serve_read_indexes(groups).await;
+            let read_indexes = requests.reader.serve_read_indexes(groups).await;
             responder.send(wire::encode(|out| put_value(out, &read_indexes)));
         });
     }

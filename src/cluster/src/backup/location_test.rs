@@ -19,7 +19,7 @@ impl Backups {
     /// Tests a location, and returns the nodes that did not respond. They do not fail the test, because
     /// backups matter most while a node is down.
     pub(super) async fn test_location(&self, location: &str) -> Result<Vec<NodeId>> {
-        let nodes: Vec<NodeId> = self.requests.require_metadata()?.nodes.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.requests.router.require_metadata()?.nodes.keys().copied().collect();
         let here = |error: BackupStorageError| unusable(self.storage.id, &error.to_string());
         let destination = BackupStorage::new(location).map_err(here)?;
         let file = format!(".quorate-test-{}", random_id());
@@ -42,7 +42,7 @@ impl Backups {
 
     /// Returns a node's result, or `None` if it does not respond.
     async fn test_at(&self, node: NodeId, request: &AdminRequest) -> Option<std::result::Result<(), String>> {
-        if node != self.storage.id && self.requests.is_unresponsive(node) {
+        if node != self.storage.id && self.requests.router.is_unresponsive(node) {
             return None;
         }
         self.admin.call_node(node, request, BACKUP_TEST_TIMEOUT + ADMIN_RPC_TIMEOUT).await.ok()

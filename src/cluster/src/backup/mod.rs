@@ -127,7 +127,7 @@ impl Backups {
         since: Option<BackupHead>,
         deadline: Instant,
     ) -> Result<BackupStream> {
-        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         if let Some(since) = &since {
             check_base(since, &metadata.cluster_id)?;
         }
@@ -209,12 +209,12 @@ impl Backups {
         base_versions: &[SavedSlots],
         deadline: Instant,
     ) -> Result<ClusterCheckpoint> {
-        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let requests = metadata.groups.keys().map(async |&group| {
             let id = FrozenViews::new_id();
             let request = AdminRequest::Checkpoint { group, id, base_versions: base_versions.to_vec() };
             let info: CheckpointInfo = self.admin.call_leader(group, &request, deadline).await?;
-            let mut view = self.requests.view_reader(info.node, id);
+            let mut view = self.requests.views.view_reader(info.node, id);
             view.is_bulk = true;
             Ok::<_, Error>(((group, info), (group, view)))
         });
@@ -273,7 +273,7 @@ impl Backups {
         if self.storage.is_draining() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
         }
-        wire::decode(self.requests.read_view(view, &request).await?, page).map_err(malformed_piece)
+        wire::decode(self.requests.views.read_view(view, &request).await?, page).map_err(malformed_piece)
     }
 }
 

@@ -47,15 +47,15 @@ impl Availability {
     }
 
     fn serves_a_local_group(&self) -> bool {
-        self.requests.metadata().is_some()
+        self.requests.router.metadata().is_some()
             && self.storage.data_groups().any(|group| group.status().is_available())
     }
 
     /// Returns whether another node responds that it leads a data group, and can commit.
     async fn reaches_a_leader(&self) -> bool {
-        let Some(metadata) = self.requests.metadata() else { return false };
+        let Some(metadata) = self.requests.router.metadata() else { return false };
         let is_responsive =
-            |node: &&NodeId| **node != self.storage.id && !self.requests.is_unresponsive(**node);
+            |node: &&NodeId| **node != self.storage.id && !self.requests.router.is_unresponsive(**node);
         let responses = self.admin.query_led_groups(metadata.nodes.keys().filter(is_responsive)).await;
         responses.values().flatten().any(|led| led.group != META_GROUP && !led.lacks_quorum)
     }

@@ -50,7 +50,7 @@ pub struct KeyReports {
 impl KeyReports {
     /// Returns the `limit` keys with the most recent reads and writes.
     pub async fn hot_keys(&self, limit: usize) -> Result<KeyReport> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let request = AdminRequest::HotKeys;
         let mut calls = Vec::new();
         for &node in metadata.nodes.keys() {
@@ -78,7 +78,7 @@ impl KeyReports {
     pub async fn big_keys(&self, limit: usize, deadline: Instant) -> Result<KeyReport> {
         let deadline =
             deadline - deadline.saturating_duration_since(Instant::now()) / BIG_KEYS_RESPONSE_DIVISOR;
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let mut report = KeyReport { keys: Vec::new(), complete: true };
         for &group in metadata.groups.keys() {
             let is_done = self.search_group(group, &mut report.keys, limit, deadline).await;
@@ -116,12 +116,12 @@ impl KeyReports {
 
     /// Returns the recent accesses to a key, summed over its reachable replicas, or `None` if they know of none.
     pub async fn accesses(&self, key: &Key) -> Result<Option<KeyAccesses>> {
-        let metadata = self.requests.require_metadata()?;
-        let group = self.requests.group_of(key.slot())?;
+        let metadata = self.requests.router.require_metadata()?;
+        let group = self.requests.router.group_of(key.slot())?;
         let request = AdminRequest::KeyAccesses { position: Position::of(key) };
         let mut calls = Vec::new();
         for &node in metadata.groups.get(&group).into_iter().flatten() {
-            if node == self.storage.id || !self.requests.is_unresponsive(node) {
+            if node == self.storage.id || !self.requests.router.is_unresponsive(node) {
                 calls.push(self.admin.call_node::<Option<KeyAccesses>>(node, &request, VIEW_TIMEOUT));
             }
         }
@@ -135,7 +135,7 @@ impl KeyReports {
 
     /// Returns this node's most accessed keys, except those that no longer exist.
     pub(crate) fn own_hot_keys(&self) -> Result<Vec<HotKey>> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let stats = &self.storage.replicas.deps().key_stats;
         let describe = |(position, accesses): (Position, KeyAccesses)| {
             let group = metadata.group_of(position.slot())?;
@@ -153,7 +153,7 @@ impl KeyReports {
         limit: usize,
         bytes_min: u64,
     ) -> Result<BigKeysStep> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let replica = self.storage.replica(group)?;
         let limit = limit.min(REPORTED_KEYS_MAX);
         let (found, next) =

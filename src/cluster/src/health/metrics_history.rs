@@ -81,7 +81,7 @@ impl MetricsHistory {
         loop {
             let at_ms = end_of_period().await;
             tokio::time::sleep(HISTORY_COPY_DELAY).await;
-            let Ok(metadata) = self.requests.require_metadata() else { continue };
+            let Ok(metadata) = self.requests.router.require_metadata() else { continue };
             let peers: Vec<NodeId> =
                 metadata.nodes.keys().copied().filter(|node| *node != self.storage.id).collect();
             for peer in peers {
@@ -101,7 +101,7 @@ impl MetricsHistory {
 
     /// Returns the last hour of history, summed over all nodes, including those that are down now.
     pub fn last_hour(&self) -> Result<HistoryView> {
-        self.requests.require_metadata()?;
+        self.requests.router.require_metadata()?;
         let periods = self.periods.lock().sums();
         Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us: REQUEST_BUCKETS_US.to_vec(), periods })
     }

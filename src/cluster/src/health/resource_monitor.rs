@@ -46,9 +46,9 @@ impl NodeMonitor {
             });
             let seen: Vec<NodeView> = join_all(requests).await.into_iter().flatten().collect();
             let full = seen.iter().filter(|view| view.disk_full.is_some()).map(|view| view.id);
-            self.requests.full_peers.learn(full.collect());
+            self.requests.writer.admission.full_peers.learn(full.collect());
             let known = seen.iter().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
-            self.requests.memory_max.lock().extend(known);
+            self.requests.writer.admission.memory_max.lock().extend(known);
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;
         }
     }
@@ -72,7 +72,7 @@ impl NodeMonitor {
     }
 
     async fn transfer_to_one_of(&self, group: &Arc<Group>, nodes: &BTreeSet<NodeId>) {
-        if !self.requests.others_have_free_space(group) {
+        if !self.requests.writer.admission.others_have_free_space(group) {
             return;
         }
         let Some(transferee) = group.members().best_transferee(nodes) else { return };

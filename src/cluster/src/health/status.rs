@@ -118,7 +118,7 @@ impl Status {
 
     /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
     pub async fn nodes(&self) -> Result<Vec<NodeView>> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let views = metadata.nodes.iter().map(|(&node, record)| self.view_of(node, record));
         Ok(futures_util::future::join_all(views).await)
     }
@@ -138,7 +138,7 @@ impl Status {
 
     /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
     pub async fn groups(&self) -> Result<Vec<GroupView>> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let ids = [META_GROUP].into_iter().chain(metadata.groups.keys().copied());
         let views = ids.map(|group| self.group_view_or_hint(&metadata, group));
         Ok(futures_util::future::join_all(views).await)
@@ -178,7 +178,7 @@ impl Status {
 
     /// Returns the state of the whole cluster.
     pub async fn cluster(&self) -> Result<ClusterView> {
-        let metadata = self.requests.require_metadata()?;
+        let metadata = self.requests.router.require_metadata()?;
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
         let nodes = nodes?;
         let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
@@ -308,7 +308,7 @@ impl Status {
     /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
     /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
     pub fn topology(&self) -> Result<Topology> {
-        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
             .groups
             .keys()
@@ -335,7 +335,7 @@ impl Status {
     /// Returns the voter to contact while there is no leader: this node if it is a voter, or else one that
     /// appears alive.
     fn fallback_contact(&self, voters: &[NodeId]) -> Option<NodeId> {
-        let living = || voters.iter().find(|&&node| !self.requests.is_unresponsive(node));
+        let living = || voters.iter().find(|&&node| !self.requests.router.is_unresponsive(node));
         voters.iter().find(|&&node| node == self.storage.id).or_else(living).or(voters.first()).copied()
     }
 
@@ -347,9 +347,10 @@ impl Status {
         group: GroupId,
     ) -> (Option<NodeId>, Vec<NodeId>) {
         let own = self.storage.replicas.get(group).map(|replica| replica.status().summary());
-        let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
+        let leader =
+            own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.router.living_leader(group));
         if own.is_none() {
-            self.requests.request_leader_refresh();
+            self.requests.router.request_leader_refresh();
         }
         let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
         let voters: Vec<NodeId> =

@@ -83,7 +83,7 @@ impl ReplicaGc {
         let query: GroupQuery = GroupQuery::Keys(Vec::new());
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
         let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
-        let found = self.requests.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
+        let found = self.requests.reader.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
         found.is_ok_and(|found| SkipVersions::before(found.reading.version) > version)
     }
 

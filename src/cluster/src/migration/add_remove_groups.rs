@@ -220,7 +220,7 @@ impl Migration {
     async fn close_group(&self, group: GroupId) -> Result<bool> {
         let close = Command::AssignSlots(AssignSlots { epoch: AssignSlots::LAST, slots: SlotSet::none() });
         let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
-        let response = self.requests.write_group(group, Batch::new(&[close]), deadline).await?;
+        let response = self.requests.writer.write_group(group, Batch::new(&[close]), deadline).await?;
         Ok(response.replies == [Reply::Done])
     }
 

@@ -85,7 +85,7 @@ impl<'a> CopyThrottle<'a> {
             was_undisturbed: is_idle,
             concurrency: if is_idle { MIGRATION_CHUNKS_IN_FLIGHT } else { 1 },
             started: Instant::now(),
-            entries: copier.requests.storage.entries_written(),
+            entries: copier.requests.router.storage.entries_written(),
             chunks: 0,
         }
     }
@@ -100,7 +100,7 @@ impl<'a> CopyThrottle<'a> {
         // a majority has acknowledged them.
         self.entries += self.chunks as u64;
         let are_others =
-            self.copier.requests.storage.entries_written() > self.entries + self.concurrency as u64;
+            self.copier.requests.router.storage.entries_written() > self.entries + self.concurrency as u64;
         *self.copier.disk_seen_idle.lock() = (!are_others).then(Instant::now);
         if !are_others {
             self.begin_round(self.concurrency > 1);
@@ -151,7 +151,7 @@ impl SlotCopier {
     ) -> Result<MigratedSlots> {
         let (from, id) = (replica.id(), TxnId(random::bits128()));
         let bytes = if self.is_disk_idle() {
-            migration_idle_step_bytes(self.requests.config.memory_max)
+            migration_idle_step_bytes(self.requests.router.storage.config.memory_max)
         } else {
             MIGRATION_STEP_BYTES
         };
@@ -161,7 +161,7 @@ impl SlotCopier {
         if !is_unknown {
             let commits = result.is_ok();
             let groups = if commits { vec![from] } else { vec![from, to] };
-            self.requests.resolve_later(DecidedTxn {
+            self.requests.resolver.resolve_later(DecidedTxn {
                 id,
                 commits,
                 groups,
@@ -223,7 +223,7 @@ impl<'a> Destination<'a> {
             id,
             ahead_ms: 0,
             time_ms: 0,
-            sent: SentCollections::new(copier.requests.storage.clone(), followed.replica().id()),
+            sent: SentCollections::new(copier.requests.router.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
         let confirmed = followed
@@ -267,7 +267,7 @@ impl<'a> Destination<'a> {
     /// Applies a one-command batch at the destination. Returns the reply and the group time.
     async fn apply_batch(&self, batch: Batch) -> Result<(Reply, u64)> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let mut response = self.copier.requests.write_group(self.group, batch, deadline).await?;
+        let mut response = self.copier.requests.writer.write_group(self.group, batch, deadline).await?;
         match response.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, response.time_ms)),
@@ -318,7 +318,7 @@ impl<'a> Destination<'a> {
         entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let staged = self.copier.requests.stage(self.group, start, writer, &mut deadline).await?;
+        let staged = self.copier.requests.writer.stage(self.group, start, writer, &mut deadline).await?;
         entry.content = Content::Staged(staged.id);
         entry.value = Bytes::new();
         let time_ms = self.send(encoded(self.id, vec![copied.shifted(self.ahead_ms)])).await?;
@@ -404,7 +404,8 @@ impl<'a> Destination<'a> {
         let started_ms = self.time_ms;
         let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
         // Without heartbeats, the source would abort a cut-over that takes a few more round trips.
-        let _heartbeats = (!large.is_empty()).then(|| self.copier.requests.send_txn_heartbeats(self.id));
+        let _heartbeats =
+            (!large.is_empty()).then(|| self.copier.requests.resolver.send_txn_heartbeats(self.id));
         self.copy_large(&large, None).await?;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();

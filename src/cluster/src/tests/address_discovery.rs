@@ -30,7 +30,7 @@ async fn assert_all_know_all(cluster: &TestCluster) {
     }
     let knows = |node: NodeId, other: NodeId| {
         let (parts, other) = (&cluster.at(node).control, &cluster.at(other).control);
-        let written = parts.requests.metadata().and_then(|metadata| {
+        let written = parts.requests.router.metadata().and_then(|metadata| {
             metadata.nodes.get(&other.storage.id).map(|record| record.spec(other.storage.id))
         });
         let kept = parts.storage.identity.lock().identity.cluster.clone().unwrap().peers;
@@ -53,7 +53,7 @@ async fn all_nodes_move_and_reconnect_through_one_seed() {
     assert_all_know_all(&cluster).await;
     let found = read(cluster.at(3), "key", Consistency::Linearizable).await.unwrap();
     assert_eq!(found.as_deref(), Some(&b"value"[..]));
-    assert_eq!(other.control().requests.metadata().unwrap().nodes.len(), 1);
+    assert_eq!(other.control().requests.router.metadata().unwrap().nodes.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -134,11 +134,11 @@ async fn full_former_leader_redirects_requests() {
     .await;
     let leader = cluster.leader(group).await;
     let client = (1..=3).find(|&node| node != former && node != leader).unwrap();
-    cluster.at(client).control.requests.cache_leader(group, Some(former));
+    cluster.at(client).control.requests.router.cache_leader(group, Some(former));
     write(cluster.at(client), set("key", "new")).await.unwrap();
     cluster.at(former).control.storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
     for consistency in ALL {
-        cluster.at(client).control.requests.cache_leader(group, Some(former));
+        cluster.at(client).control.requests.router.cache_leader(group, Some(former));
         assert_eq!(read(cluster.at(client), "key", consistency).await.unwrap(), Some("new".into()));
     }
 }
@@ -198,14 +198,14 @@ async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
     let parts = &cluster.at(leader).control;
     let replica = parts.storage.replicas.get(group).unwrap();
     fill(cluster.at(one)).await;
-    until("its leader knows", || !parts.requests.others_have_free_space(&replica)).await;
+    until("its leader knows", || !parts.requests.writer.admission.others_have_free_space(&replica)).await;
     fill(cluster.at(leader)).await;
     parts.monitor.transfer_leaders_if_disk_full().await;
     assert!(replica.leads(), "the voter with free space could not write either");
     assert_read_only(&cluster).await;
     fill(cluster.at(other)).await;
     empty(cluster.at(leader)).await;
-    until("it knows of both", || parts.requests.check_voter_disks(&replica).is_err()).await;
+    until("it knows of both", || parts.requests.writer.admission.check_voter_disks(&replica).is_err()).await;
     assert_read_only(&cluster).await;
     empty(cluster.at(one)).await;
     write_eventually(cluster.at(1)).await;

@@ -60,7 +60,7 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     let decide =
         Command::Decide(Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) });
     for (group, step) in [(1, prepare), (3, decide)] {
-        follower.control.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+        follower.control.requests.writer.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
     }
     // On a loaded machine, the transaction may have been aborted as overdue.
     let decided = read(follower, &other, Consistency::Linearizable).await.unwrap().unwrap();
@@ -80,7 +80,7 @@ async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     let prepare = Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn: txn(&written) };
     let decide = Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) };
     for (group, step) in [(1, Command::Prepare(prepare)), (3, Command::Decide(decide))] {
-        node.control.requests.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+        node.control.requests.writer.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
     }
     let missing = key(&format!("{{{written}}}missing"));
     let watch = Read::new(missing.clone(), Consistency::Linearizable, ValuePart::Metadata);

@@ -31,7 +31,11 @@ async fn two_at_once(
     let leader = FakePeer::start(2, rpc::WRITE, reply).await;
     single.introduce(2, &leader.addr());
     let write = |key| {
-        single.control().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(TIMEOUT))
+        single.control().requests.writer.write_group(
+            REMOTE_GROUP,
+            Batch::new(&[append(key, "x")]),
+            within(TIMEOUT),
+        )
     };
     let (one, other) = tokio::join!(write("one"), write("other"));
     ([one, other], leader.calls())

@@ -36,6 +36,7 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         other
             .control
             .requests
+            .views
             .fetch_collection(&key("large"), 0, &mut fetched, &mut within(LONG))
             .await
             .unwrap();

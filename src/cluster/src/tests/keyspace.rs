@@ -243,10 +243,10 @@ async fn leaders_of_remote_groups_are_discovered() {
 async fn stale_cached_leader_is_corrected_without_requests() {
     let cluster = TestCluster::with(|config| config.replication_factor = 1).await;
     let node = cluster.at(1);
-    let groups = node.control.requests.metadata().unwrap().groups.clone();
+    let groups = node.control.requests.router.metadata().unwrap().groups.clone();
     let (&group, voters) = groups.iter().find(|(_, voters)| !voters.contains(&1)).unwrap();
     let wrong = (2..=3).find(|node| !voters.contains(node)).unwrap();
-    node.control.requests.cache_leader(group, Some(wrong));
+    node.control.requests.router.cache_leader(group, Some(wrong));
     let named =
         || node.status().topology().unwrap().slots.iter().find(|range| range.group == group).unwrap().leader;
     until("the real leader is reported", || named().is_some_and(|leader| voters.contains(&leader))).await;

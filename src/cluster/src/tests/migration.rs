@@ -54,7 +54,7 @@ async fn done(node: &ClusterNode, started: Result<Operation>) -> Operation {
 }
 
 fn slots_of(node: &ClusterNode, group: GroupId) -> usize {
-    node.control.requests.metadata().unwrap().table().slots_of(group).len()
+    node.control.requests.router.metadata().unwrap().table().slots_of(group).len()
 }
 
 /// Clients increment counters on all nodes while all slots migrate. No increment is lost, duplicated or
@@ -146,7 +146,7 @@ async fn migration_to_a_small_group_evicts_nothing() {
     let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
     let (from, slot) = (node.group_of(&keys[0]).unwrap(), keys[0].slot());
     let to = from % 3 + 1;
-    let (first, last) = node.control.requests.metadata().unwrap().table().slots_of(to).spans()[0];
+    let (first, last) = node.control.requests.router.metadata().unwrap().table().slots_of(to).spans()[0];
     done(node, node.migration().move_slots((first + 1, last), from).await).await;
     for key in &keys {
         let (value, content) = (bytes::Bytes::from(vec![b'v'; 20_000]), Content::Octets);

@@ -22,7 +22,7 @@ fn heals(config: &mut Config) {
 }
 
 fn metadata(node: &ClusterNode) -> Arc<ClusterMetadata> {
-    node.control.requests.metadata().unwrap()
+    node.control.requests.router.metadata().unwrap()
 }
 
 fn voters(node: &ClusterNode, group: GroupId) -> Vec<NodeId> {

@@ -35,7 +35,7 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
             .is_some_and(|replica| replica.status().voters() == members)
     };
     until("the new id votes instead of the old one", || is_voter_set(META_GROUP) && is_voter_set(1)).await;
-    let metadata = || cluster.at(2).control.requests.metadata().unwrap();
+    let metadata = || cluster.at(2).control.requests.router.metadata().unwrap();
     until("the old id is removed", || metadata().removed.contains(&1)).await;
     assert!(metadata().nodes.keys().eq(&members) && metadata().replaced.is_empty());
     cluster.ready(1).await;
@@ -55,7 +55,7 @@ async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin(
         until("the new id votes", || survivor.status().voters().contains(&id)).await;
         assert_eq!(survivor.status().voters(), BTreeSet::from([2, 3, id]), "group {group}");
     }
-    let metadata = || cluster.at(2).control.requests.metadata().unwrap();
+    let metadata = || cluster.at(2).control.requests.router.metadata().unwrap();
     until("the old ids are removed", || metadata().nodes.keys().eq(&[2, 3, 31])).await;
     cluster.ready(1).await;
     assert_eq!(read(cluster.at(1), "key", Consistency::Linearizable).await.unwrap().unwrap(), "value");

@@ -33,6 +33,7 @@ async fn write(single: &SingleNode) -> Result<Replies> {
     single
         .control()
         .requests
+        .writer
         .write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND))
         .await
 }
@@ -49,7 +50,10 @@ async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Res
     let leader = FakePeer::start(2, rpc::WRITE, respond).await;
     single.introduce(2, &leader.addr());
     let batch = Batch::new(&[append("key", "x")]);
-    (single.control().requests.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await, leader.calls())
+    (
+        single.control().requests.writer.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await,
+        leader.calls(),
+    )
 }
 
 /// The responses that leave the outcome of a write unknown.
@@ -115,11 +119,11 @@ async fn node_without_a_replica_stops_waiting_for_a_paused_leader() {
     tokio::spawn(relay(listener, leader.addr(), is_paused));
     let (requests, batch) = (&single.control().requests, Batch::new(&[append("key", "x")]));
     // Only a node that has been in contact can fail.
-    let _ = requests.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
+    let _ = requests.writer.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
 
     pause.send_replace(true);
     let deadline = within(60 * SECOND);
-    requests.try_write(2, REMOTE_GROUP, &batch, deadline).await;
+    requests.writer.try_write(2, REMOTE_GROUP, &batch, deadline).await;
     assert!(Instant::now() < deadline, "no time is left to recover the write");
 }
 
@@ -154,6 +158,7 @@ async fn oversized_write_is_rejected_without_being_sent() {
     let error = single
         .control()
         .requests
+        .writer
         .write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND))
         .await
         .unwrap_err();
@@ -205,7 +210,7 @@ async fn read_with_lost_response_is_retried() {
         timeout_ms,
         query: one_key(),
     };
-    let pending = single.control().requests.read_group(read(5000), within(5 * SECOND));
+    let pending = single.control().requests.reader.read_group(read(5000), within(5 * SECOND));
     let naming = async {
         loop {
             single.introduce(2, &leader.addr());
@@ -223,6 +228,6 @@ async fn failed_read_has_no_write_outcome() {
     single.introduce(2, DEAD_ADDR);
     let (consistency, query) = (Consistency::Lease, one_key());
     let read = GroupRead { group: REMOTE_GROUP, consistency, timeout_ms: 300, query };
-    let error = single.control().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
+    let error = single.control().requests.reader.read_group(read, within(SECOND / 3)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));
 }

@@ -18,7 +18,7 @@ async fn staged_value_is_written_by_one_command() {
     let writer = || ValueWriter::new(Value::from(bytes.clone()), 64);
 
     let start = StageStart::Value { bytes: 1_000 };
-    let staged = requests.stage(group, start, writer(), &mut within(LONG)).await.unwrap();
+    let staged = requests.writer.stage(group, start, writer(), &mut within(LONG)).await.unwrap();
     let get = || Command::Get(Get::full(key.clone()));
     assert_eq!(harness::write(&single.node, get()).await.unwrap().reply, Reply::Found(None));
 

@@ -23,6 +23,7 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
         .at(1)
         .control
         .requests
+        .router
         .metadata()
         .unwrap()
         .groups
@@ -35,7 +36,7 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
         let others: Vec<NodeId> = (1..=3).filter(|node| *node != leader).collect();
         let [client, wrong] = others[..] else { panic!("three nodes") };
         let parts = &cluster.at(client).control;
-        parts.requests.cache_leader(group, Some(wrong));
+        parts.requests.router.cache_leader(group, Some(wrong));
         let view: GroupView = parts
             .admin
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
@@ -51,8 +52,8 @@ async fn node_removal_succeeds_despite_stale_leader_cache() {
     let gone = cluster.leader(META_GROUP).await;
     let client = (1..=3).find(|node| *node != gone).unwrap();
     let wrong = (1..=3).find(|node| *node != gone && *node != client).unwrap();
-    for group in cluster.at(client).control.requests.metadata().unwrap().groups.keys().copied() {
-        cluster.at(client).control.requests.cache_leader(group, Some(wrong));
+    for group in cluster.at(client).control.requests.router.metadata().unwrap().groups.keys().copied() {
+        cluster.at(client).control.requests.router.cache_leader(group, Some(wrong));
     }
     let started = cluster.at(client).membership().remove_node(gone).await.unwrap();
     let finished = cluster.at(client).operations().wait(&started.id, within(LONG)).await.unwrap();
@@ -90,20 +91,26 @@ async fn requests_bypass_cached_leader_that_is_down() {
     let mut cluster = TestCluster::start().await;
     cluster.stop(3).await;
     let node = cluster.at(1);
-    until("node 3 is missed", || node.control.requests.is_unresponsive(3)).await;
-    let groups: Vec<GroupId> = node.control.requests.metadata().unwrap().groups.keys().copied().collect();
+    until("node 3 is missed", || node.control.requests.router.is_unresponsive(3)).await;
+    let groups: Vec<GroupId> =
+        node.control.requests.router.metadata().unwrap().groups.keys().copied().collect();
     for group in groups {
-        node.control.requests.cache_leader(group, Some(3));
+        node.control.requests.router.cache_leader(group, Some(3));
         let read: GroupRead = GroupRead {
             group,
             consistency: Consistency::Linearizable,
             timeout_ms: 0,
             query: GroupQuery::Keys(Vec::new()),
         };
-        node.control.requests.read_group(read, within(LONG)).await.unwrap();
-        node.control.requests.cache_leader(group, Some(3));
-        node.control.requests.write_group(group, Batch::new(&[set("a", "1")]), within(LONG)).await.unwrap();
-        node.control.requests.cache_leader(group, Some(3));
+        node.control.requests.reader.read_group(read, within(LONG)).await.unwrap();
+        node.control.requests.router.cache_leader(group, Some(3));
+        node.control
+            .requests
+            .writer
+            .write_group(group, Batch::new(&[set("a", "1")]), within(LONG))
+            .await
+            .unwrap();
+        node.control.requests.router.cache_leader(group, Some(3));
         let view: GroupView = node
             .control
             .admin
@@ -126,7 +133,7 @@ async fn status_finds_the_leader_when_the_cached_one_left_the_group() {
     until("its replica is gone", || cluster.at(gone).control.storage.replicas.get(1).is_none()).await;
     for client in 1..=3 {
         let parts = &cluster.at(client).control;
-        parts.requests.cache_leader(1, Some(gone));
+        parts.requests.router.cache_leader(1, Some(gone));
         // On a busy machine one query may time out, but the next continues from there.
         let found = async { while parts.status.group_view(1, false).await.unwrap().seen_by != leader {} };
         tokio::time::timeout(LONG, found).await.unwrap_or_else(|_| panic!("node {client} finds no leader"));

@@ -32,7 +32,7 @@ async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
         }
     };
     tokio::select! {
-        result = single.control().requests.read_group(read, within(5 * SECOND)) => result.unwrap(),
+        result = single.control().requests.reader.read_group(read, within(5 * SECOND)) => result.unwrap(),
         () = naming => unreachable!("the loop never ends"),
     }
 }

@@ -164,19 +164,19 @@ async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
     let keys = one_of_each_group(&single.node);
     let start_ms = harness::write(&single.node, set(&keys[2], "old")).await.unwrap().time_ms;
     let (slow, abandoned) = (TxnId(1), TxnId(2));
-    let _heartbeats = requests.send_txn_heartbeats(slow);
+    let _heartbeats = requests.resolver.send_txn_heartbeats(slow);
     let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
     for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
         let txn = txn(&[], vec![set(key, "new")]);
         let prepare =
             Command::Prepare(Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn });
-        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+        requests.writer.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
     }
     // This write waits until the later transaction is aborted, so the earlier one is overdue too.
     harness::write(&single.node, set(&other, "free")).await.unwrap();
     let decide = Decide { id: slow, start_ms, participants: vec![1], in_order: false, txn: txn(&[], vec![]) };
     let decided =
-        requests.write_group(3, Batch::new(&[Command::Decide(decide)]), within(LONG)).await.unwrap();
+        requests.writer.write_group(3, Batch::new(&[Command::Decide(decide)]), within(LONG)).await.unwrap();
     assert_eq!(decided.replies, [Reply::Many(Vec::new())]);
 }
 
@@ -198,7 +198,7 @@ async fn groups_resolve_abandoned_transactions() {
             is_pipeline: false,
             txn: txn(0),
         });
-        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+        requests.writer.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
         let decide = Command::Decide(Decide {
             id,
             start_ms: old.time_ms,
@@ -207,14 +207,18 @@ async fn groups_resolve_abandoned_transactions() {
             txn: txn(2),
         });
         if is_decided {
-            requests.write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG)).await.unwrap();
+            requests
+                .writer
+                .write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG))
+                .await
+                .unwrap();
         }
         let started = std::time::Instant::now();
         let expected = if is_decided { "new" } else { "old" };
         assert_eq!(values(node, &keys[..1]).await, some(&[expected]));
         assert!(started.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", started.elapsed());
         if !is_decided {
-            let late = requests.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
+            let late = requests.writer.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
             assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "the transaction was aborted");
         }
     }

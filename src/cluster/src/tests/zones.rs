@@ -20,7 +20,7 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
         write(cluster.at(1), set(&format!("key:{number}"), "before")).await.unwrap();
     }
     let spread = || {
-        let metadata = cluster.at(1).control.requests.metadata().unwrap();
+        let metadata = cluster.at(1).control.requests.router.metadata().unwrap();
         metadata.groups.values().all(|voters| {
             let has = |zone| voters.iter().any(|&node| zone_of(node) == zone);
             voters.len() == 3 && ["a", "b", "c"].into_iter().all(has)

@@ -49,8 +49,8 @@ impl Namespaces {
 
     /// Returns the namespaces that have a name, settings or keys.
     pub async fn list(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
-        let counts = self.requests.count(Scope::All, deadline).await?;
-        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let counts = self.requests.reader.count(Scope::All, deadline).await?;
+        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
         let ids: BTreeSet<NamespaceId> = ids.copied().collect();
         Ok(ids
@@ -204,7 +204,7 @@ impl Namespaces {
 
     /// Returns the number of databases, from the local copy of the cluster metadata.
     pub fn databases(&self) -> NamespaceId {
-        self.requests.metadata.with(ClusterMetadata::databases).unwrap_or(NUMBERED_NAMESPACES)
+        self.requests.router.metadata.with(ClusterMetadata::databases).unwrap_or(NUMBERED_NAMESPACES)
     }
 
     /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the
@@ -212,7 +212,7 @@ impl Namespaces {
     #[inline]
     pub fn exists(&self, id: NamespaceId) -> bool {
         id < NUMBERED_NAMESPACES
-            || self.requests.metadata.with(|metadata| metadata.has_database(id)) == Some(true)
+            || self.requests.router.metadata.with(|metadata| metadata.has_database(id)) == Some(true)
     }
 
     /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.

@@ -84,7 +84,7 @@ impl MetadataStore {
             timeout_ms: META_TIMEOUT.as_millis() as u64,
             query: GroupQuery::Keys([(key, part)].into()),
         };
-        let found = self.requests.read_group(read, Instant::now() + META_TIMEOUT).await?;
+        let found = self.requests.reader.read_group(read, Instant::now() + META_TIMEOUT).await?;
         Ok(match found.reading.into_lookups().next() {
             Some(Lookup::Hit(entry)) => Some(entry),
             _ => None,
@@ -151,7 +151,8 @@ impl MetadataStore {
 
     pub(super) async fn execute(&self, command: Command) -> Result<Reply> {
         let batch = Batch::new(&[command]);
-        let replies = self.requests.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
+        let replies =
+            self.requests.writer.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
         let reply = replies.replies.into_iter().next();
         reply.ok_or_else(|| {
             Error::unknown(ErrorKind::Internal, "internal error: the meta group sent no reply")
@@ -177,7 +178,7 @@ impl MetadataStore {
                 match parse::<ClusterMetadata>(&entry) {
                     Ok(metadata) => {
                         self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
-                        self.requests.metadata.set(metadata);
+                        self.requests.router.metadata.set(metadata);
                     }
                     Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
                 }
@@ -188,7 +189,8 @@ impl MetadataStore {
 
     /// Fails with `unknown-group` unless the local copy of the metadata has this group.
     pub fn check_group(&self, group: GroupId) -> Result<()> {
-        let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
+        let known =
+            group == META_GROUP || self.requests.router.require_metadata()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 
@@ -199,12 +201,12 @@ impl MetadataStore {
 
     /// Returns the local copy of the cluster metadata, which may be slightly stale.
     pub fn get(&self) -> Option<Arc<ClusterMetadata>> {
-        self.requests.metadata()
+        self.requests.router.metadata()
     }
 
     /// Returns a receiver of each new local copy of the metadata.
     pub fn subscribe(&self) -> MetadataReceiver {
-        self.requests.metadata.subscribe()
+        self.requests.router.metadata.subscribe()
     }
 }
 

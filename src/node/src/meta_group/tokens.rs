@@ -139,7 +139,7 @@ impl Tokens {
         if !(1..=TOKEN_RULES_MAX).contains(&allow.len()) {
             return Err(invalid(format!("a token must have 1 to {TOKEN_RULES_MAX} rules")));
         }
-        self.requests.require_metadata()?;
+        self.requests.router.require_metadata()?;
         // Rules store database numbers, so a stale name could grant access to another namespace.
         let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
         let parse = |text: &String| Rule::parse(text, |name| metadata.namespace(name));

@@ -58,7 +58,7 @@ impl NodeInner {
     }
 
     fn backup_metrics(&self, scrape: &mut Scrape) {
-        let schedule = self.requests.metadata().and_then(|metadata| metadata.backups.clone());
+        let schedule = self.requests.router.metadata().and_then(|metadata| metadata.backups.clone());
         let last_ms = schedule.as_ref().and_then(|schedule| schedule.last_ms).unwrap_or(0);
         let help = "Time of the last scheduled backup, in seconds since the Unix epoch; 0 before the first.";
         scrape.gauge("quorate_backup_last_timestamp_seconds", help).value(last_ms as f64 / 1e3);

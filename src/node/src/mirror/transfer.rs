@@ -136,7 +136,7 @@ impl Requests {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let query = GroupQuery::Keys(vec![(start.key.clone(), ValuePart::Metadata)]);
         let read = GroupRead::new(start.group, Consistency::Linearizable, query);
-        let time_ms = self.read_from_replica(&read, deadline).await?.reading.time_ms;
+        let time_ms = self.reader.read_from_replica(&read, deadline).await?.reading.time_ms;
         let key = Bytes::copy_from_slice(start.key.user_key());
         let (rank, entry, time_ms) = match self.applied_state(&start, time_ms).map_err(Declined::Error)? {
             MirroredState::Entry(rank, entry, time_ms) => (rank, entry, time_ms),
@@ -160,8 +160,8 @@ impl Requests {
         let data = Frozen::Value { key: start.key, version: entry.version, value: Value::of(&entry) };
         drop(entry);
         let view = FrozenView::new(Purpose::Client, start.group, data, move |_, _| Ok(writer.next_part()));
-        self.storage.views.insert(view_id, view).map_err(Declined::Error)?;
-        self.storage.views.piece(view_id, Bytes::new()).await.map_err(Declined::Error)
+        self.router.storage.views.insert(view_id, view).map_err(Declined::Error)?;
+        self.router.storage.views.piece(view_id, Bytes::new()).await.map_err(Declined::Error)
     }
 
     /// Returns the key's state in the local map, which is at least as new as an earlier read at group time `time_ms`.
@@ -169,7 +169,7 @@ impl Requests {
     fn applied_state(&self, start: &TransferStart, time_ms: u64) -> Result<MirroredState> {
         let group = start.group;
         let moved = || Error::of_read(ErrorKind::Moving, "the key's slot has moved; try again").group(group);
-        let replica = self.storage.replicas.get(group).ok_or_else(moved)?;
+        let replica = self.router.storage.replicas.get(group).ok_or_else(moved)?;
         let map = replica.map().read();
         let read = |key: &Key| {
             let entry = match map.get_part(key, &ValuePart::Full) {
@@ -201,13 +201,13 @@ impl Requests {
         start: TransferStart,
         deadline: Instant,
     ) -> Attempt<(ViewReader, Bytes)> {
-        let view = self.view_reader(node, FrozenViews::new_id());
+        let view = self.views.view_reader(node, FrozenViews::new_id());
         let call = async {
-            if node == self.storage.id {
+            if node == self.router.storage.id {
                 return attempt_of(self.start_transfer(view.id, start).await);
             }
             let body = wire::encode(|out| put_value(out, &(view.id, start)));
-            self.call_remote_view(&view, rpc::MIRROR_VIEW, body).await
+            self.views.call_remote_view(&view, rpc::MIRROR_VIEW, body).await
         };
         match timeout_at(deadline, call).await {
             Ok(attempt) => attempt.and_then(|part| Ok((view, part))),
@@ -233,7 +233,7 @@ impl MirroredParts {
         if self.first.is_some() || !self.has_more {
             return Ok(self.first.take());
         }
-        let (part, has_more) = decode_part(self.requests.read_view(&self.view, &()).await?);
+        let (part, has_more) = decode_part(self.requests.views.read_view(&self.view, &()).await?);
         self.has_more = has_more;
         Ok(Some(part))
     }
@@ -255,7 +255,7 @@ impl Mirror<'_> {
         let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
         let requests = self.node.inner.requests.clone();
         let stamp_key = in_namespace(stamps, key)?;
-        let group = requests.group_of(stamp_key.slot())?;
+        let group = requests.router.group_of(stamp_key.slot())?;
         let start = TransferStart {
             id: TxnId(random::bits128()),
             group,
@@ -265,7 +265,7 @@ impl Mirror<'_> {
             cluster: self.own_cluster()?.to_vec(),
         };
         let attempt = |node| requests.try_start_transfer(node, start.clone(), deadline);
-        let (view, part) = requests.until_done(group, deadline, attempt).await?;
+        let (view, part) = requests.router.until_done(group, deadline, attempt).await?;
         let (first, has_more) = decode_part(part);
         Ok(MirroredParts { requests, view, first: Some(first).filter(|part| !part.is_empty()), has_more })
     }
@@ -289,9 +289,10 @@ impl Mirror<'_> {
         }
         let requests = &self.node.inner.requests;
         let own_key = in_namespace(self.node.namespace(namespace)?, &key)?;
-        let start = requests.imported_start(own_key.namespace(), value_bytes);
-        let mut staged = requests.resume_staging(requests.group_of(own_key.slot())?, start, id, sequence);
-        requests.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
+        let start = requests.writer.imported_start(own_key.namespace(), value_bytes);
+        let mut staged =
+            requests.writer.resume_staging(requests.router.group_of(own_key.slot())?, start, id, sequence);
+        requests.writer.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
         if !chunks.last().is_some_and(|chunk| is_last(chunk)) {
             staged.keep();
             return Ok(MergeCounts::default());

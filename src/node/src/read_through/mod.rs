@@ -135,7 +135,7 @@ impl ReadThrough<'_> {
     }
 
     fn loader_of(&self, namespace: NamespaceId) -> Option<LoaderSettings> {
-        let metadata = self.node.inner.requests.metadata()?;
+        let metadata = self.node.inner.requests.router.metadata()?;
         metadata.settings.get(&namespace)?.loader.clone()
     }
 

@@ -191,7 +191,7 @@ impl Broadcasts {
     ) -> impl Future<Output = Option<Bytes>> {
         let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(peer).or_insert_with(Outbox::new);
-        let is_skipped = mutant!(SkipSuspectedNode) && self.requests.is_unresponsive(peer);
+        let is_skipped = mutant!(SkipSuspectedNode) && self.requests.router.is_unresponsive(peer);
         let response = (!is_skipped).then(|| outbox.push(body));
         if !std::mem::replace(&mut outbox.is_sending, true) {
             task::spawn(self.clone().drain_outbox(peer));
@@ -201,7 +201,7 @@ impl Broadcasts {
             tokio::select! {
                 biased;
                 response = timeout(REQUEST_TIMEOUT_DEFAULT, response?) => response.ok()?.ok(),
-                () = self.requests.await_health(peer, is_absent) => None,
+                () = self.requests.router.await_health(peer, is_absent) => None,
             }
         }
     }
@@ -209,13 +209,13 @@ impl Broadcasts {
     async fn drain_outbox(self: Arc<Self>, peer: NodeId) {
         loop {
             // The timeout notices that the peer was removed.
-            let alive = self.requests.await_health(peer, |health| !is_absent(health));
+            let alive = self.requests.router.await_health(peer, |health| !is_absent(health));
             let is_alive = timeout(REQUEST_TIMEOUT_DEFAULT, alive).await.is_ok();
             let is_member =
-                self.requests.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
+                self.requests.router.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
             let (first, batch) = {
                 let mut outboxes = self.outboxes.lock();
-                if !is_member || self.requests.storage.replicas.is_stopping() && !is_alive {
+                if !is_member || self.requests.router.storage.replicas.is_stopping() && !is_alive {
                     outboxes.remove(&peer);
                 }
                 let Some(outbox) = outboxes.get_mut(&peer) else { return };
@@ -230,13 +230,13 @@ impl Broadcasts {
             };
             // A slow link gets a second for each MiB.
             let within = REQUEST_TIMEOUT_DEFAULT + Duration::from_secs(batch.len() as u64 >> 20);
-            match self.requests.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
+            match self.requests.router.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
                 Ok(response) => {
                     if let Some(outbox) = self.outboxes.lock().get_mut(&peer) {
                         outbox.acknowledge(first, response);
                     }
                 }
-                Err(_) if self.requests.storage.replicas.is_stopping() => {
+                Err(_) if self.requests.router.storage.replicas.is_stopping() => {
                     self.outboxes.lock().remove(&peer);
                     return;
                 }

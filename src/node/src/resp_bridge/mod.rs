@@ -117,8 +117,8 @@ impl RespBridge {
 
     /// Returns the other nodes of the cluster.
     pub fn peers(&self) -> Vec<NodeId> {
-        let Some(metadata) = self.requests.metadata() else { return Vec::new() };
-        metadata.nodes.keys().copied().filter(|node| *node != self.requests.storage.id).collect()
+        let Some(metadata) = self.requests.router.metadata() else { return Vec::new() };
+        metadata.nodes.keys().copied().filter(|node| *node != self.requests.router.storage.id).collect()
     }
 
     /// Queues a message for the RESP server of every other node, which receives it once and in order, or else disconnects
@@ -134,15 +134,21 @@ impl RespBridge {
 
     /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down or slow.
     pub async fn query_node(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
-        if peer == self.requests.storage.id {
+        if peer == self.requests.router.storage.id {
             return Some(self.redis()?.handle_query(query).await);
         }
         let requests = &self.requests;
-        if self.requests.storage.transport.health(peer).is_some_and(|health| health.state != PeerState::Alive)
+        if self
+            .requests
+            .router
+            .storage
+            .transport
+            .health(peer)
+            .is_some_and(|health| health.state != PeerState::Alive)
         {
             return None;
         }
-        requests.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, REQUEST_TIMEOUT_DEFAULT).await.ok()
+        requests.router.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, REQUEST_TIMEOUT_DEFAULT).await.ok()
     }
 
     /// Forwards a script to `node`, which leads the group of `key`, and returns the result of
@@ -158,12 +164,12 @@ impl RespBridge {
         deadline: Instant,
     ) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
-        let mut call = pin!(self.requests.call_unless_failed(node, rpc::SCRIPT, message, within));
+        let mut call = pin!(self.requests.router.call_unless_failed(node, rpc::SCRIPT, message, within));
         let response = loop {
             if let Ok(response) = timeout(LEADER_CHECK_INTERVAL, &mut call).await {
                 break response;
             }
-            if self.requests.leader_of(key).is_some_and(|(leader, _)| leader != node) {
+            if self.requests.router.leader_of(key).is_some_and(|(leader, _)| leader != node) {
                 break Err(CallError::Lost("it lost the leadership".into()));
             }
         };

@@ -6,18 +6,21 @@
 //! not applied) until a majority has free space again. An unreachable voter counts as having space, so that a
 //! failed node does not block writes.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
+use quorate_base::key::NamespaceId;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::error::{Error, ErrorKind};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::rate_limit::RateLimiter;
 use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
+use quorate_util::clock;
 
-use super::Requests;
+use super::Router;
 use crate::limits::{
     MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
 };
@@ -43,47 +46,50 @@ impl FullPeers {
     }
 }
 
-impl Requests {
+/// Decides whether this node accepts a request.
+pub struct Admission {
+    router: Arc<Router>,
+    /// The peers whose disks are full.
+    pub full_peers: FullPeers,
+    /// The `memory-max` of the other nodes, as last polled.
+    pub memory_max: Mutex<BTreeMap<NodeId, u64>>,
+    /// The rate limits of the namespaces.
+    pub rates: RateLimiter<NamespaceId>,
+}
+
+impl Admission {
+    pub(super) fn new(router: Arc<Router>) -> Self {
+        Self {
+            router,
+            full_peers: FullPeers::default(),
+            memory_max: Mutex::default(),
+            rates: RateLimiter::default(),
+        }
+    }
+
     /// Rejects a write if this node's disk has failed or is full, most voters' disks are full, or the memory
     /// limit is reached. Metadata writes are exempt from the limits, so that nodes can still be added and
     /// removed.
     pub(super) fn admit_write(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
-        self.admit_leading(replica)?;
+        self.router.admit_leading(replica)?;
         let group = replica.id();
         if group == META_GROUP || batch.count == 0 {
             return Ok(());
         }
-        let checked = self.storage.disk.check(self.id, group);
+        let checked = self.router.storage.disk.check(self.router.id, group);
         let checked = checked.and_then(|()| self.check_voter_disks(replica));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
         // Transactions must release their locks, and senders learn their outcomes, even when memory or disk is full.
         checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
     }
 
-    /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
-    pub(super) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
-        if !replica.leads() {
-            return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));
-        }
-        self.check_log(replica.id())
-    }
-
-    /// Rejects all requests once the log has failed, while the node steps down and stops.
-    pub(super) fn check_log(&self, group: GroupId) -> Result<(), Declined> {
-        if !self.storage.log_failed.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let detail = format!("node {} cannot write its log any more and is stopping", self.id);
-        Err(Declined::Error(Error::not_applied(ErrorKind::NotReady, detail).group(group)))
-    }
-
     /// Rejects commands that need more memory if the node is at its memory limit and nothing can be evicted.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
         if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
-            self.storage.measure_memory();
+            self.router.storage.measure_memory();
         }
-        let (used, limit) = (self.storage.memory_bytes(), self.config.memory_max);
+        let (used, limit) = (self.router.storage.memory_bytes(), self.router.storage.config.memory_max);
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
         let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
@@ -93,7 +99,7 @@ impl Requests {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into the memory of node {}, which uses {used} of \
                      {limit} bytes; {MEMORY_REMEDIES}",
-                    self.id
+                    self.router.id
                 );
                 return Err(Declined::Error(
                     Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id()),
@@ -119,7 +125,7 @@ impl Requests {
         }
         let detail = format!(
             "node {} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {MEMORY_REMEDIES}",
-            self.id
+            self.router.id
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
@@ -129,9 +135,9 @@ impl Requests {
     ///
     /// The sender checks this, because the first chunk does not tell the leader whether the value is evictable.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
-        let Some(metadata) = self.metadata() else { return Ok(()) };
+        let Some(metadata) = self.router.metadata() else { return Ok(()) };
         let mut memory_max = self.memory_max.lock().clone();
-        memory_max.insert(self.id, self.config.memory_max);
+        memory_max.insert(self.router.id, self.router.storage.config.memory_max);
         let Some(share) = group_quota(&metadata, &memory_max, group) else { return Ok(()) };
         for set in command.nested().chain([command]).filter_map(Command::as_set) {
             let bytes = set.value.len() as u64;
@@ -172,8 +178,30 @@ impl Requests {
     /// would let writes resume.
     pub fn others_have_free_space(&self, replica: &Group) -> bool {
         let voters = replica.status().voters();
-        let others = voters.iter().copied().filter(|&node| node != self.id).collect();
+        let others = voters.iter().copied().filter(|&node| node != self.router.id).collect();
         is_majority(self.full_peers.with_free_space(&others), &voters)
+    }
+
+    /// Charges operations to the rate limits of their namespaces.
+    ///
+    /// # Errors
+    /// If any of the namespaces is over its limit. Nothing is charged in that case.
+    pub(crate) fn check_rate_limits(
+        &self,
+        operations: impl Iterator<Item = NamespaceId> + Clone,
+    ) -> Result<()> {
+        if !self.rates.is_enabled() {
+            return Ok(());
+        }
+        let now_ns = clock::boot_ns();
+        if let Some(wait_ms) =
+            operations.clone().filter_map(|namespace| self.rates.wait_ms(&namespace, now_ns)).max()
+        {
+            let detail = format!("the namespace's rate limit is exceeded; try again in {wait_ms} ms");
+            return Err(Error::not_applied(ErrorKind::RateLimited, detail).retry_after_ms(wait_ms));
+        }
+        operations.for_each(|namespace| self.rates.consume(&namespace, 1, now_ns));
+        Ok(())
     }
 }
 

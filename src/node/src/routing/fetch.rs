@@ -17,7 +17,7 @@ use quorate_state::map::{Entry, Lookup, ValuePart};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Requests;
+use super::Views;
 use super::router::{Attempt, should_reroute};
 use super::view_reader::{ViewReader, ViewRequest};
 use crate::Node;
@@ -55,7 +55,7 @@ impl Node {
     /// Returns a key's entry in this node's replica, if it is a collection of at least this version. It may be stale.
     /// This takes constant time, because the elements are shared.
     pub fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
-        self.inner.requests.local_collection(key, version)
+        self.inner.requests.views.local_collection(key, version)
     }
 
     /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key has changed
@@ -69,8 +69,8 @@ impl Node {
     ) -> Result<(Option<Entry>, MemoryCharge)> {
         let requests = &self.inner.requests;
         let mut fetched = None;
-        let entry = requests.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
-        let mut charge = requests.storage.memory_charge();
+        let entry = requests.views.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
+        let mut charge = requests.router.storage.memory_charge();
         if let Some(fetched) = &mut fetched {
             std::mem::swap(&mut charge, &mut fetched.charge);
         }
@@ -78,9 +78,9 @@ impl Node {
     }
 }
 
-impl Requests {
+impl Views {
     fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
-        let replica = self.storage.replicas.get(self.group_of(key.slot()).ok()?)?;
+        let replica = self.router.storage.replicas.get(self.router.group_of(key.slot()).ok()?)?;
         let found = replica.map().read().get_part(key, &ValuePart::Full);
         let Lookup::Hit(entry) = found else { return None };
         (entry.version >= version && matches!(entry.content, Content::Collection(_))).then_some(entry)
@@ -95,7 +95,9 @@ impl Requests {
         deadline: &mut Instant,
     ) -> Result<Option<Entry>> {
         let until = Instant::now() + FETCH_REPLICA_WAIT_MAX;
-        while self.storage.replicas.get(self.group_of(key.slot())?).is_some() && Instant::now() < until {
+        while self.router.storage.replicas.get(self.router.group_of(key.slot())?).is_some()
+            && Instant::now() < until
+        {
             if let Some(entry) = self.local_collection(key, version) {
                 return Ok(Some(entry));
             }
@@ -128,11 +130,11 @@ impl Requests {
 
     async fn open_fetch(&self, key: &Key, base: Option<u64>, deadline: Instant) -> Result<(Fetched, Opened)> {
         loop {
-            let group = self.group_of(key.slot())?;
+            let group = self.router.group_of(key.slot())?;
             let attempt =
                 |node| self.try_open_fetch(node, FetchStart { group, key: key.clone(), base }, deadline);
-            match self.until_done(group, deadline, attempt).await {
-                Err(error) if should_reroute(&error, deadline) => self.await_table().await,
+            match self.router.until_done(group, deadline, attempt).await {
+                Err(error) if should_reroute(&error, deadline) => self.router.await_table().await,
                 result => return result,
             }
         }
@@ -151,7 +153,8 @@ impl Requests {
         };
         let read = |input: &mut Decoder| input.option(|input| Ok((map::entry(input)?, input.bool()?)));
         attempt.and_then(|response| {
-            let fetched = Fetched { view, value: Value::default(), charge: self.storage.memory_charge() };
+            let fetched =
+                Fetched { view, value: Value::default(), charge: self.router.storage.memory_charge() };
             Ok((fetched, wire::decode(response, read).map_err(fetch_failed)?))
         })
     }
@@ -162,10 +165,12 @@ impl Requests {
         id: u64,
         FetchStart { group, key, base }: FetchStart,
     ) -> Forwarded<Bytes> {
-        let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
-        self.admit_leading(&replica)?;
+        let Some(replica) = self.router.storage.replicas.get(group) else {
+            return Err(Declined::NotLeader(None));
+        };
+        self.router.admit_leading(&replica)?;
         let query = GroupQuery::Keys(vec![(key.clone(), ValuePart::Full)]);
-        let deadline = Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX);
+        let deadline = Instant::now() + self.router.with_round_trips(READ_ATTEMPT_MAX);
         let Ok(found) = replica.reads().read(&query, LeadershipProof::Quorum, deadline).await else {
             return Err(Declined::NotLeader(None));
         };
@@ -177,7 +182,7 @@ impl Requests {
                 return Err(Declined::Error(error.group(group)));
             }
         };
-        let (value, base) = (Value::of(&entry), base.and_then(|base| self.storage.views.take(base)));
+        let (value, base) = (Value::of(&entry), base.and_then(|base| self.router.storage.views.take(base)));
         let mut writer = match &base {
             Some(base) => ValueWriter::changes(base, value.clone(), chunk_bytes()),
             None => ValueWriter::new(value.clone(), chunk_bytes()),
@@ -186,7 +191,7 @@ impl Requests {
         let next_chunk =
             move |_: &Frozen, _| writer.next().ok_or_else(|| fetch_failed("it has no further chunk"));
         let view = FrozenView::new(Purpose::Client, group, data, next_chunk);
-        self.storage.views.insert(id, view).map_err(Declined::Error)?;
+        self.router.storage.views.insert(id, view).map_err(Declined::Error)?;
         Ok(encode_opened(Some((Value::default().into_entry(&entry), base.is_some()))))
     }
 }

@@ -58,7 +58,7 @@ impl Requests {
         deadline: Instant,
     ) -> Result<()> {
         loop {
-            let parts = self.plan_query(QueryRange::all(scope));
+            let parts = self.reader.plan_query(QueryRange::all(scope));
             let parts = parts.map_err(|error| Error::not_applied(error.kind, error.detail))?;
             let parts = parts.groups.into_iter().map(|(group, slots)| {
                 let slots: SlotSet = slots.into_iter().flat_map(|(first, last)| first..=last).collect();
@@ -74,7 +74,7 @@ impl Requests {
                 }
             }
             let Some(group) = moves else { return Ok(()) };
-            self.await_move(group, deadline).await?;
+            self.router.await_move(group, deadline).await?;
         }
     }
 
@@ -89,7 +89,7 @@ impl Requests {
     ) -> Result<(GroupId, Option<SlotSet>)> {
         loop {
             let batch = Batch::new(&[command(slots.clone())]);
-            let kind = match self.write_group(group, batch, deadline).await?.replies.first() {
+            let kind = match self.writer.write_group(group, batch, deadline).await?.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
                 // A transaction has locked one of the keys and will resolve soon.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {

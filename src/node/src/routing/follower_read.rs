@@ -20,7 +20,7 @@ use quorate_group::{Group, ReadIndex, ReadIndexRequest, wire};
 use quorate_net::transport::Transport;
 use tokio::time::{Instant, timeout_at};
 
-use super::Requests;
+use super::Reader;
 use super::leader_cache::call_unless_failed;
 use crate::limits::{READ_ATTEMPT_MAX, REQUEST_ROUND_TRIPS};
 use crate::rpc;
@@ -105,7 +105,7 @@ async fn request_read_indexes(transport: &Transport, reads: &WaitingReads) -> Op
     wire::decode(response, Decoder::value).ok()
 }
 
-impl Requests {
+impl Reader {
     /// Responds to a peer's request for read indexes, in the order of its groups.
     pub(crate) async fn serve_read_indexes(
         &self,
@@ -115,7 +115,7 @@ impl Requests {
         // A valid request names each group at most twice: with and without a lease.
         for (group, request) in requests.into_iter().take(2 * GROUPS_MAX as usize) {
             responses.push(async move {
-                let replica = self.local_leader(group)?;
+                let replica = self.router.local_leader(group)?;
                 replica.reads().serve_read_index(&request).await
             });
         }
@@ -131,8 +131,8 @@ impl Requests {
         deadline: Instant,
     ) -> Option<GroupResponse> {
         let (reads, is_lease) = (replica.reads(), read.consistency == Consistency::Lease);
-        let leader = replica.status().last_leader().filter(|&leader| leader != self.id)?;
-        if reads.is_lagging() || self.check_log(replica.id()).is_err() {
+        let leader = replica.status().last_leader().filter(|&leader| leader != self.router.id)?;
+        if reads.is_lagging() || self.router.check_log(replica.id()).is_err() {
             return None;
         }
         let started = Instant::now();

@@ -18,7 +18,7 @@ use quorate_state::collection::Selection;
 use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Entry, Lookup, ValuePart, ViewHandle};
 
-use super::Requests;
+use super::Views;
 use super::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
@@ -27,7 +27,7 @@ use crate::{Node, ReadOk, rpc};
 /// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
 /// view.
 pub struct RangeReader {
-    requests: Arc<Requests>,
+    views: Arc<Views>,
     view: ViewReader,
     /// The number of elements in the whole reply.
     count: usize,
@@ -45,13 +45,13 @@ impl Node {
         let Some(entry) = &found.entry else { return Ok(None) };
         let view = match entry.deferred() {
             Some(DeferredRead::Range(key, selection)) => {
-                requests.keep_view(found.group, key, selection, entry)?
+                requests.views.keep_view(found.group, key, selection, entry)?
             }
             Some(DeferredRead::Remote(view)) => view,
             Some(DeferredRead::Call) | None => return Ok(None),
         };
-        let (view, count) = (requests.view_reader(view.node, view.id), view.count);
-        Ok(Some(RangeReader { requests: requests.clone(), view, count, skipped: 0 }))
+        let (view, count) = (requests.views.view_reader(view.node, view.id), view.count);
+        Ok(Some(RangeReader { views: requests.views.clone(), view, count, skipped: 0 }))
     }
 }
 
@@ -69,7 +69,7 @@ impl RangeReader {
         if self.skipped >= self.count {
             return Ok(None);
         }
-        let piece = self.requests.read_view(&self.view, &self.skipped).await?;
+        let piece = self.views.read_view(&self.view, &self.skipped).await?;
         let (elements, piece) = wire::decode(piece, decode_piece).map_err(malformed_piece)?;
         self.skipped += elements;
         Ok(Some(piece))
@@ -83,7 +83,7 @@ fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
     }
 }
 
-impl Requests {
+impl Views {
     fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
         let (id, count) = (FrozenViews::new_id(), selection.count());
         let data = Frozen::Value { key, version: entry.version, value: Value::of(entry) };
@@ -99,8 +99,8 @@ impl Requests {
                 put_bytes(out, &piece);
             }))
         };
-        self.storage.views.insert(id, FrozenView::new(Purpose::Client, group, data, encode))?;
-        Ok(ViewHandle { node: self.id, id, count })
+        self.router.storage.views.insert(id, FrozenView::new(Purpose::Client, group, data, encode))?;
+        Ok(ViewHandle { node: self.router.id, id, count })
     }
 
     /// Completes the deferred commands of a peer's read, and encodes the response.

@@ -18,7 +18,7 @@ use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage}
 use quorate_util::random;
 use tokio::time::Instant;
 
-use crate::Requests;
+use super::Reader;
 use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
 use crate::metadata::ClusterMetadata;
 use crate::rpc::{GroupRead, GroupResponse};
@@ -93,7 +93,7 @@ impl KeyCount {
     }
 }
 
-impl Requests {
+impl Reader {
     /// Returns the next page of keys that begin with `prefix`.
     ///
     /// Slots are scanned in order, so only the groups that contribute to the page are queried. The first
@@ -141,8 +141,8 @@ impl Requests {
     /// Estimates how many slots hold this many keys, from this node's replica of the group that owns `slot`.
     /// No result depends on the estimate.
     fn slots_of_keys(&self, keys: usize, slot: Slot) -> usize {
-        let group = self.metadata().and_then(|metadata| metadata.group_of(slot));
-        let Some(replica) = group.and_then(|group| self.storage.replicas.get(group)) else { return 1 };
+        let group = self.router.metadata().and_then(|metadata| metadata.group_of(slot));
+        let Some(replica) = group.and_then(|group| self.router.storage.replicas.get(group)) else { return 1 };
         let map = replica.map().read();
         let (stored, slots) = (map.stats().keys as usize, map.owned().1.len());
         (keys * slots).checked_div(stored).map_or(SLOTS.into(), |slots| slots + 1)
@@ -236,15 +236,19 @@ impl Requests {
             else {
                 return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), plan.end));
             };
-            self.await_move(*group, deadline).await.map_err(Error::without_outcome)?;
+            self.router.await_move(*group, deadline).await.map_err(Error::without_outcome)?;
         }
     }
 
     pub(super) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
-        let metadata = self.require_metadata().map_err(Error::without_outcome)?;
+        let metadata = self.router.require_metadata().map_err(Error::without_outcome)?;
         let matters = range.scope == Scope::LedHere;
-        let led =
-            metadata.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
+        let led = metadata
+            .groups
+            .keys()
+            .copied()
+            .filter(|&group| matters && self.router.storage.leads(group))
+            .collect();
         Ok(QueryPlan::of(&metadata, &range, &led))
     }
 }

@@ -16,7 +16,7 @@ use quorate_state::command::{
 };
 use tokio::time::Instant;
 
-use super::Requests;
+use super::Writer;
 use super::router::too_large;
 use crate::limits::UNSTAGED_CHUNKS_MAX;
 use crate::metadata::META_GROUP;
@@ -40,7 +40,7 @@ pub(super) fn is_large_command(group: GroupId, batch: &Batch) -> bool {
     batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP
 }
 
-impl Requests {
+impl Writer {
     pub(super) async fn write_large(
         &self,
         group: GroupId,
@@ -53,7 +53,7 @@ impl Requests {
         }
         let decoded = decode_commands(batch.commands.clone(), 1).ok().and_then(|mut commands| commands.pop());
         if let Some(command) = &decoded {
-            self.check_group_share(group, command)?;
+            self.admission.check_group_share(group, command)?;
         }
         // Imports and slot migrations have no keys in this sense. They stage their large values themselves.
         let Some((is_txn_step, runs_when_full)) = decoded

@@ -15,12 +15,11 @@ use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::Requests;
 use super::router::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
 use crate::deadline::{deadline_in, left, millis_until};
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::rpc::{Declined, Forwarded};
-use crate::txn::contention_timeout;
+use crate::txn::{Coordinator, contention_timeout};
 use crate::{Node, WriteOk, rpc};
 
 /// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.
@@ -62,7 +61,7 @@ impl Node {
     /// Latches keys, so that they stay unchanged between a read and [`Self::commit_latched`]. The caller must hold no
     /// other latches.
     pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
-        self.inner.requests.latch(keys, deadline).await
+        self.inner.requests.coordinator.latch(keys, deadline).await
     }
 
     /// Commits a transaction and releases its latches. The commit does not wait for keys that others have latched or
@@ -73,24 +72,24 @@ impl Node {
         }
         let requests = &self.inner.requests;
         let namespace = txn.commands.iter().find_map(|command| command.key()).map(Key::namespace);
-        requests.check_rate_limits(namespace.into_iter())?;
+        requests.writer.admission.check_rate_limits(namespace.into_iter())?;
         let result = requests.commit_latched(&txn, latches, deadline).await;
         requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
         result
     }
 }
 
-impl Requests {
+impl Coordinator {
     pub(crate) async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
         let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
         for key in keys {
-            by_group.entry(self.group_of(key.slot())?).or_default().push(key.clone());
+            by_group.entry(self.router.group_of(key.slot())?).or_default().push(key.clone());
         }
         let id = random::bits64();
         let mut groups = Vec::with_capacity(by_group.len());
         for (group, keys) in by_group {
             let attempt = |node| self.try_latch(node, group, id, &keys, deadline);
-            match self.until_done(group, deadline, attempt).await {
+            match self.router.until_done(group, deadline, attempt).await {
                 Ok(latch) => groups.push(latch),
                 // The group was removed. The commit finds the keys' new group.
                 Err(error) if should_reroute(&error, deadline) => {}
@@ -108,14 +107,15 @@ impl Requests {
         keys: &[Key],
         deadline: Instant,
     ) -> Attempt<GroupLatch> {
-        if leader == self.id {
+        if leader == self.router.id {
             let ticket = self.latch_local(leader, group, id, keys, deadline).await;
             return attempt_of(ticket.map(|ticket| GroupLatch::Local { _ticket: ticket }));
         }
         // Created before the call, so that a cancelled request is released too.
-        let latch = GroupLatch::Remote { transport: self.transport.clone(), leader, group, id };
+        let latch =
+            GroupLatch::Remote { transport: self.router.storage.transport.clone(), leader, group, id };
         let body = wire::encode(|out| put_value(out, &(group, id, millis_until(deadline), keys)));
-        let response = self.call_unless_failed(leader, rpc::LATCH, body, left(deadline)).await;
+        let response = self.router.call_unless_failed(leader, rpc::LATCH, body, left(deadline)).await;
         match response.map(|response| rpc::forwarded(response, |_| Ok(()))) {
             Ok(Ok(response)) => attempt_of(response.map(|()| latch)),
             Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
@@ -131,13 +131,15 @@ impl Requests {
         keys: &[Key],
         deadline: Instant,
     ) -> Forwarded<LatchTicket> {
-        let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
-        self.admit_leading(&replica)?;
+        let Some(replica) = self.router.storage.replicas.get(group) else {
+            return Err(Declined::NotLeader(None));
+        };
+        self.router.admit_leading(&replica)?;
         tokio::select! {
             biased;
             ticket = replica.latches().acquire(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
             () = self.latch_expired(&replica, holder, wait_deadline(deadline)) => {
-                self.admit_leading(&replica)?;
+                self.router.admit_leading(&replica)?;
                 Err(Declined::Error(contention_timeout().group(group)))
             }
         }
@@ -147,7 +149,7 @@ impl Requests {
     pub(crate) async fn serve_latch(&self, holder: NodeId, request: LatchRequest, responder: Responder) {
         let (group, id, timeout_ms, keys) = request;
         let respond = |response: Forwarded<()>| responder.send(rpc::put_forwarded(&response, |_, _| {}));
-        let Some(replica) = self.storage.replicas.get(group) else {
+        let Some(replica) = self.router.storage.replicas.get(group) else {
             return respond(Err(Declined::NotLeader(None)));
         };
         if keys.is_empty() {
@@ -171,7 +173,7 @@ impl Requests {
     async fn latch_expired(&self, replica: &Group, holder: NodeId, deadline: Instant) {
         loop {
             sleep(left(deadline).min(LATCH_CHECK_INTERVAL)).await;
-            let is_holder_down = holder != self.id && self.is_unresponsive(holder);
+            let is_holder_down = holder != self.router.id && self.router.is_unresponsive(holder);
             if Instant::now() >= deadline || !replica.leads() || is_holder_down {
                 return;
             }

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::error::Result;
 use quorate_net::transport::{CallError, Health, Lane, Service, Transport};
 use tokio::sync::Notify;
 
-use super::Requests;
+use super::Router;
 
 /// The cached leaders of groups that have no replica on this node.
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub(super) struct LeaderCache {
     refresh: Notify,
 }
 
-impl Requests {
+impl Router {
     /// Returns the cached leader of a group.
     pub fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         self.leaders.all.read().get(&group).copied()
@@ -71,12 +72,12 @@ impl Requests {
     /// Returns whether a node is down, or has been silent for so long that requests should wait instead of
     /// going to it.
     pub fn is_unresponsive(&self, node: NodeId) -> bool {
-        self.transport.health(node).is_some_and(|health| health.is_quiet())
+        self.storage.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
     /// Returns whether the failure detector suspects a node. This takes longer than [`Self::is_unresponsive`].
     pub(crate) fn has_failed(&self, node: NodeId) -> bool {
-        self.transport.health(node).is_some_and(|health| health.is_gone())
+        self.storage.transport.health(node).is_some_and(|health| health.is_gone())
     }
 
     /// Waits until the failure detector suspects a node.
@@ -86,7 +87,7 @@ impl Requests {
 
     /// Waits until the health of a node meets a condition, which is checked whenever its state changes.
     pub(crate) async fn await_health(&self, node: NodeId, is_met: fn(&Health) -> bool) {
-        await_health(&self.transport, node, is_met).await;
+        await_health(&self.storage.transport, node, is_met).await;
     }
 
     /// See [`call_unless_failed`].
@@ -97,7 +98,7 @@ impl Requests {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        call_unless_failed(&self.transport, node, service, body, timeout).await
+        call_unless_failed(&self.storage.transport, node, service, body, timeout).await
     }
 
     /// Wakes the task that polls the other nodes for the groups that they lead.

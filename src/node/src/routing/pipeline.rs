@@ -6,7 +6,6 @@
 use std::convert::identity;
 use std::ops::Range;
 use std::slice;
-use std::sync::Arc;
 
 use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
@@ -37,7 +36,7 @@ struct Segment {
 impl Requests {
     /// See [`crate::Node::write_pipeline`].
     pub(crate) async fn write_pipeline(
-        self: &Arc<Self>,
+        &self,
         writes: &[Command],
         (order, weakest): (Order, ReplicationMode),
         deadline: Instant,
@@ -61,7 +60,7 @@ impl Requests {
 
     /// Executes one segment after the other, until the replies or the time reach their limit.
     async fn write_segments(
-        self: &Arc<Self>,
+        &self,
         writes: &[Command],
         weakest: ReplicationMode,
         deadline: Instant,
@@ -73,8 +72,9 @@ impl Requests {
         let mut commands_max = BATCH_COMMANDS_MAX;
         while first < writes.len() {
             let pending = (first..writes.len()).filter(|&index| results[index].is_none());
-            let segment =
-                self.with_metadata(|metadata| next_segment(metadata, writes, pending.take(commands_max)));
+            let segment = self
+                .router
+                .with_metadata(|metadata| next_segment(metadata, writes, pending.take(commands_max)));
             let end = segment.as_ref().ok().and_then(|segment| segment.indexes.last()).unwrap_or(&first) + 1;
             commands_max = BATCH_COMMANDS_MAX.min(2 * commands_max);
             match segment {
@@ -115,15 +115,15 @@ impl Requests {
             keys.all(|key| metadata.replication_of(key.namespace()) != ReplicationMode::Sync)
         };
         let spans_groups =
-            |command: &&Command| matches!(self.group_of_keys(command.keys().map(Key::slot)), Ok(None));
-        (!self.config.ordered_pipelines || self.metadata.with(is_exempt) == Some(true))
+            |command: &&Command| matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(None));
+        (!self.router.storage.config.ordered_pipelines || self.router.metadata.with(is_exempt) == Some(true))
             && !writes.iter().any(Command::may_return_data)
             && writes.iter().filter(spans_groups).count() <= PIPELINE_UNORDERED_TXNS_MAX
     }
 
     /// Executes a segment that spans groups, and records the results that are final. Returns `false` if it must be split.
     async fn write_to_groups(
-        self: &Arc<Self>,
+        &self,
         Segment { indexes, groups, bytes }: Segment,
         writes: &[Command],
         results: &mut WriteResults,
@@ -137,7 +137,7 @@ impl Requests {
                     other => commands.push(other.clone()),
                 }
             }
-            match self.commit_segment(groups.into_vec(), commands, bytes, deadline).await {
+            match self.coordinator.commit_segment(groups.into_vec(), commands, bytes, deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                     let mut replies = replies.into_iter();
                     for index in indexes {
@@ -155,7 +155,7 @@ impl Requests {
                 // On its own, a transaction has a larger budget.
                 Ok(_) => {}
                 Err(error) if should_reroute(&error, deadline) => {
-                    self.await_table().await;
+                    self.router.await_table().await;
                     return true;
                 }
                 Err(error) => {
@@ -194,7 +194,7 @@ impl Requests {
             // Only the commands that need the most memory in the full group fail. The others are sent again.
             ErrorKind::QuotaExceeded => {
                 let growth_in_group = |index: usize| {
-                    let mut groups = writes[index].keys().map(|key| self.group_of(key.slot()).ok());
+                    let mut groups = writes[index].keys().map(|key| self.router.group_of(key.slot()).ok());
                     let is_in_group = groups.any(|group| group == error.group);
                     is_in_group.then(|| writes[index].growth())
                 };

@@ -4,24 +4,34 @@
 //! either returns the stored replies or promises never to apply that attempt. Only then is the batch sent again.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 
 use parking_lot::Mutex;
 use quorate_base::codec::Decoder;
 use quorate_base::{GroupId, NodeId, mutant};
-use quorate_common::error::Result;
+use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_group::Batch;
+use quorate_common::trace;
+use quorate_common::trace::TARGET;
+use quorate_group::{Batch, Contended, ProposeError};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_net::transport::CallError;
 use quorate_state::command::{
     Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
 };
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::Instrument as _;
 
-use super::Requests;
-use super::router::{Attempt, queue_full, too_large, unknown};
-use crate::limits::ROUTE_PAUSE;
+use super::Writer;
+use super::large_command::staged_batch;
+use super::router::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
+use crate::deadline::{left, millis_until};
+use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE};
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded};
+use crate::txn::contention_timeout;
 
 /// The proposals of this process that are waiting for their replies.
 #[derive(Debug)]
@@ -92,7 +102,7 @@ impl Drop for PendingProposal<'_> {
     }
 }
 
-impl Requests {
+impl Writer {
     /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only if no
     /// leader responds before the deadline, or if the batch is `async`.
     ///
@@ -111,7 +121,7 @@ impl Requests {
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
-            match (self.until_done(group, deadline, attempt).await, &proposal) {
+            match (self.router.until_done(group, deadline, attempt).await, &proposal) {
                 (Ok(replies), _)
                     if replies.replies.first() == Some(&Reply::Rejected(Rejection::NotAdmitted)) =>
                 {
@@ -161,7 +171,7 @@ impl Requests {
                 other => other,
             }
         };
-        let response = self.until_done(group, deadline, attempt).await;
+        let response = self.router.until_done(group, deadline, attempt).await;
         match response.map_err(|error| unknown(group, deadline, error.detail))?.replies.pop() {
             Some(Reply::Decided(false)) => Ok(None),
             Some(Reply::Recovered(encoded)) => replies(&mut Decoder::new(encoded))
@@ -169,6 +179,124 @@ impl Requests {
                 .map_err(|error| unknown(group, deadline, format!("its stored reply is malformed: {error}"))),
             _ => Err(unknown(group, deadline, "its stored reply has expired".into())),
         }
+    }
+
+    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the attempt ends
+    /// with an unknown outcome as soon as another leader is known. Without a local replica, this node only learns of
+    /// one by trying the other replicas, so the attempt also ends when the node fails.
+    pub async fn try_write(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        batch: &Batch,
+        deadline: Instant,
+    ) -> Attempt<Replies> {
+        let mut attempt = pin!(self.send_write(node, group, batch, deadline));
+        loop {
+            if let Ok(attempt) = timeout(LEADER_CHECK_INTERVAL, &mut attempt).await {
+                return attempt;
+            }
+            let is_replaced = self.router.presumed_leader(group).is_some_and(|leader| leader != node);
+            if is_replaced
+                || (self.router.storage.replicas.get(group).is_none() && self.router.has_failed(node))
+            {
+                return Attempt::Finished(Err(unknown(
+                    group,
+                    deadline,
+                    format!("node {node} failed or lost the leadership"),
+                )));
+            }
+        }
+    }
+
+    async fn send_write(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        batch: &Batch,
+        deadline: Instant,
+    ) -> Attempt<Replies> {
+        tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
+        if node == self.router.id {
+            let requests = batch.request_starts.len() + 1;
+            return attempt_of(self.propose_local(group, batch.clone(), requests, deadline).await);
+        }
+        let started = Instant::now();
+        let body = rpc::put_write(group, millis_until(deadline), batch, trace::current_trace().as_deref());
+        let response =
+            self.router.storage.transport.call_unordered(node, rpc::WRITE, body, left(deadline)).await;
+        record_forwarded(started);
+        let why = match response.map(|response| rpc::forwarded(response, replies)) {
+            Ok(Ok(Ok(Replies { replies, .. }))) if replies.len() != batch.count as usize => {
+                format!("the response has {} replies for {} commands", replies.len(), batch.count)
+            }
+            Ok(Ok(response)) => return attempt_of(response),
+            Ok(Err(error)) => format!("malformed response: {error}"),
+            Err(CallError::Lost(why)) => why,
+            Err(CallError::NotSent(why) | CallError::Refused(why)) => return Attempt::Unavailable(why),
+        };
+        Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
+    }
+
+    /// Proposes a batch to the local replica. The group commit expects `requests` more once it is applied.
+    pub(super) async fn propose_local(
+        &self,
+        group: GroupId,
+        batch: Batch,
+        requests: usize,
+        deadline: Instant,
+    ) -> Forwarded<Replies> {
+        let Some(replica) = self.router.storage.replicas.get(group) else {
+            return Err(Declined::NotLeader(None));
+        };
+        self.admission.admit_write(&replica, &batch)?;
+        let staged = staged_batch(&replica, &batch);
+        let executed = staged.as_ref().unwrap_or(&batch);
+        if let Some(detail) = replica.quotas().refusal(executed) {
+            return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
+        }
+        let waiting = replica.latches().await_keys(executed);
+        let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
+            Ok(Ok(tickets)) => tickets,
+            Ok(Err(Contended::WouldDeadlock)) => {
+                let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
+                return Ok(Replies { time_ms: replica.now_ms(), replies });
+            }
+            Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
+            // The sender of a joined batch resends its writes separately.
+            Ok(Err(Contended::Joined)) | Err(_) => {
+                return Err(Declined::Error(contention_timeout().group(group)));
+            }
+        };
+        let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
+        let bytes = batch.commands.len();
+        let _round = self.group_commit.join(requests);
+        match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
+            Ok(Ok(replies)) => Ok(replies),
+            Ok(Err(error)) => {
+                self.router.storage.check_disk.notify_one();
+                Err(declined(group, bytes, deadline, error))
+            }
+            Err(_) => Err(Declined::Error(unknown(
+                group,
+                deadline,
+                "timed out waiting for it to be committed \
+                and applied"
+                    .into(),
+            ))),
+        }
+    }
+}
+
+pub(super) fn declined(group: GroupId, bytes: usize, deadline: Instant, error: ProposeError) -> Declined {
+    match error {
+        ProposeError::NotLeader(hint) => Declined::NotLeader(hint),
+        ProposeError::QueueFull => Declined::Error(queue_full(group)),
+        ProposeError::TooLarge => Declined::Error(too_large(group, bytes)),
+        ProposeError::Malformed(error) => {
+            Declined::Error(Error::not_applied(ErrorKind::BadRequest, error.to_string()).group(group))
+        }
+        ProposeError::Unknown(why) => Declined::Error(unknown(group, deadline, why)),
     }
 }
 

@@ -14,9 +14,9 @@ use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::map::{DeferredRead, Lookup};
 use tokio::time::Instant;
 
+use super::Reader;
 use super::heavy_read::decompress_large;
-use super::router::{moving, should_reroute};
-use super::{Requests, owner_of};
+use super::router::{moving, owner_of, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
 use crate::{Few, Read, ReadOk};
@@ -31,7 +31,7 @@ struct GroupReads {
     indexes: Few<usize>,
 }
 
-impl Requests {
+impl Reader {
     /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
     /// deadline.
     pub(crate) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
@@ -68,7 +68,7 @@ impl Requests {
             }
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
             if left == missing {
-                Box::pin(self.await_table()).await;
+                Box::pin(self.router.await_table()).await;
             }
             missing = left;
             // Charge the results so far to the client's buffer: they stay in memory during retries.
@@ -93,7 +93,7 @@ impl Requests {
         // Counts a view handle like a full response, because the reads after it are repeated anyway.
         if matches!(entry.deferred(), Some(DeferredRead::Remote(_))) {
             READ_RESPONSE_BYTES_MAX
-        } else if self.storage.replicas.get(found.group).is_some() {
+        } else if self.router.storage.replicas.get(found.group).is_some() {
             entry.unshared_bytes()
         } else {
             entry.uncompressed_bytes()
@@ -103,7 +103,7 @@ impl Requests {
     /// Groups the pending reads into batches. Reads whose slot has no group get an error.
     fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> Few<GroupReads> {
         let mut sorted: Few<GroupReads> = Few::new();
-        let metadata = self.require_metadata();
+        let metadata = self.router.require_metadata();
         for (index, Read { key, consistency, .. }) in reads.iter().enumerate() {
             if results[index].is_some() {
                 continue;

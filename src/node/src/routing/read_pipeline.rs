@@ -12,12 +12,12 @@ use quorate_common::error::Result;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use tokio::time::Instant;
 
-use super::Requests;
+use super::Reader;
 use super::read::too_many_bytes;
 use crate::limits::{ORDERED_READ_ROUNDS_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
 use crate::{Read, ReadOk};
 
-impl Requests {
+impl Reader {
     /// Like [`Self::read_at_least`], and the reads appear to execute in order, unless they are `local`.
     pub(crate) async fn read_pipeline(
         &self,
@@ -66,7 +66,7 @@ impl Requests {
     /// Returns the reads of the next round. It never ends between two keys of one group, which may belong to one
     /// command.
     fn next_round<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
-        let group_of = |at: usize| self.group_of(reads[at].key.slot()).ok();
+        let group_of = |at: usize| self.router.group_of(reads[at].key.slot()).ok();
         let end = (ORDERED_READS_MAX..reads.len()).find(|&at| group_of(at) != group_of(at - 1));
         &reads[..end.unwrap_or(reads.len())]
     }

@@ -3,35 +3,26 @@
 //! A request is retried here only while it is certain that it was not proposed. One that is not proposed before
 //! its deadline fails with `no-leader`, not applied. `proposal` handles the writes whose outcome is unknown.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_base::limits::HEAVY_STRING_BYTES;
-use quorate_base::{GroupId, NodeId, blocking};
-use quorate_common::config::read_consistency::Consistency;
+use quorate_base::slot::Slot;
+use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
-use quorate_common::trace::TARGET;
-use quorate_group::{Batch, Contended, Group, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_group::Group;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_net::transport::CallError;
-use quorate_state::command::{Rejection, Replies, Reply, replies};
-use tokio::time::{Instant, timeout, timeout_at};
-use tracing::Instrument as _;
+use tokio::time::{Instant, timeout};
 
-use super::Requests;
-use super::large_command::staged_batch;
-use crate::deadline::{left, millis_until};
-use crate::limits::{
-    KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX,
-    REQUEST_ROUND_TRIPS, ROUTE_PAUSE,
-};
-use crate::metadata::META_GROUP;
-use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
-use crate::txn::contention_timeout;
+use super::leader_cache::LeaderCache;
+use crate::deadline::left;
+use crate::errors::no_key;
+use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE};
+use crate::metadata::local_copy::LocalMetadata;
+use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::rpc::{Declined, Forwarded};
+use crate::storage::Storage;
 
 /// The result of one attempt to execute a request.
 pub enum Attempt<T> {
@@ -55,60 +46,30 @@ impl<T> Attempt<T> {
     }
 }
 
-impl Requests {
+/// Knows which group owns a slot, and which node leads a group.
+pub struct Router {
+    pub(crate) id: NodeId,
+    /// The replicas of this node.
+    pub storage: Arc<Storage>,
+    pub(crate) metadata: LocalMetadata,
+    pub(super) leaders: LeaderCache,
+}
+
+impl Router {
+    pub(super) fn new(storage: Arc<Storage>) -> Self {
+        Self { id: storage.id, storage, metadata: LocalMetadata::default(), leaders: LeaderCache::default() }
+    }
+
     /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
     pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
         timeout + REQUEST_ROUND_TRIPS * self.storage.transport.longest_round_trip()
-    }
-
-    /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
-    /// any replica.
-    pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
-        let group = read.group;
-        trace::record(|stats| stats.group = Some(group));
-        if let Some(replica) = self.storage.replicas.get(group) {
-            let found = if read.consistency == Consistency::Local {
-                self.read_monotonic(&replica, &read).await
-            } else if self.admit_leading(&replica).is_ok() {
-                tracing::debug!(target: TARGET, group, node = self.id, "route");
-                let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
-                reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
-            } else if self.is_removed(group) {
-                None
-            } else {
-                self.read_as_follower(&replica, &read, deadline).await
-            };
-            if let Some(found) = found {
-                return Ok(found);
-            }
-        }
-        let has_timed_out = AtomicBool::new(false);
-        let attempt = |node| self.try_read(node, &read, &has_timed_out, deadline);
-        // Boxing keeps the state of the retries out of the future of every read.
-        Box::pin(self.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
-    }
-
-    /// Executes a local read, unless the replica is older than an earlier read through this node.
-    async fn read_monotonic(
-        &self,
-        replica: &Arc<Group>,
-        read: &GroupRead<impl ToRead>,
-    ) -> Option<GroupResponse> {
-        if self.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
-            return None;
-        }
-        let reached = self.monotonic.reached(read.group);
-        let found = self.read_local(replica, &read.query).await;
-        let is_admitted =
-            !found.reading.output.is_not_owner() && self.monotonic.admit(read.group, reached, &found.reading);
-        is_admitted.then_some(found)
     }
 
     pub(super) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
         self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }
 
-    fn is_removed(&self, group: GroupId) -> bool {
+    pub(super) fn is_removed(&self, group: GroupId) -> bool {
         self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 
@@ -189,196 +150,66 @@ impl Requests {
         others.get(tried % others.len().max(1)).copied()
     }
 
-    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the attempt ends
-    /// with an unknown outcome as soon as another leader is known. Without a local replica, this node only learns of
-    /// one by trying the other replicas, so the attempt also ends when the node fails.
-    pub async fn try_write(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        batch: &Batch,
-        deadline: Instant,
-    ) -> Attempt<Replies> {
-        let mut attempt = pin!(self.send_write(node, group, batch, deadline));
-        loop {
-            if let Ok(attempt) = timeout(LEADER_CHECK_INTERVAL, &mut attempt).await {
-                return attempt;
-            }
-            let is_replaced = self.presumed_leader(group).is_some_and(|leader| leader != node);
-            if is_replaced || (self.storage.replicas.get(group).is_none() && self.has_failed(node)) {
-                return Attempt::Finished(Err(unknown(
-                    group,
-                    deadline,
-                    format!("node {node} failed or lost the leadership"),
-                )));
-            }
+    /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
+    pub(super) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
+        if !replica.leads() {
+            return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));
         }
+        self.check_log(replica.id())
     }
 
-    async fn send_write(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        batch: &Batch,
-        deadline: Instant,
-    ) -> Attempt<Replies> {
-        tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
-        if node == self.id {
-            let requests = batch.request_starts.len() + 1;
-            return attempt_of(self.propose_local(group, batch.clone(), requests, deadline).await);
+    /// Rejects all requests once the log has failed, while the node steps down and stops.
+    pub(super) fn check_log(&self, group: GroupId) -> Result<(), Declined> {
+        if !self.storage.log_failed.load(Ordering::Acquire) {
+            return Ok(());
         }
-        let started = Instant::now();
-        let body = rpc::put_write(group, millis_until(deadline), batch, trace::current_trace().as_deref());
-        let response = self.transport.call_unordered(node, rpc::WRITE, body, left(deadline)).await;
-        record_forwarded(started);
-        let why = match response.map(|response| rpc::forwarded(response, replies)) {
-            Ok(Ok(Ok(Replies { replies, .. }))) if replies.len() != batch.count as usize => {
-                format!("the response has {} replies for {} commands", replies.len(), batch.count)
-            }
-            Ok(Ok(response)) => return attempt_of(response),
-            Ok(Err(error)) => format!("malformed response: {error}"),
-            Err(CallError::Lost(why)) => why,
-            Err(CallError::NotSent(why) | CallError::Refused(why)) => return Attempt::Unavailable(why),
-        };
-        Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
+        let detail = format!("node {} cannot write its log any more and is stopping", self.id);
+        Err(Declined::Error(Error::not_applied(ErrorKind::NotReady, detail).group(group)))
     }
 
-    async fn try_read(
-        &self,
-        node: NodeId,
-        read: &GroupRead<impl ToRead>,
-        has_timed_out: &AtomicBool,
-        deadline: Instant,
-    ) -> Attempt<GroupResponse> {
-        let reached = self.monotonic.reached(read.group);
-        match self.try_any_read(node, read, has_timed_out, deadline).await {
-            Attempt::Finished(Ok(found))
-                if read.consistency == Consistency::Local
-                    && !self.monotonic.admit(read.group, reached, &found.reading) =>
-            {
-                Attempt::Unavailable("its replica is older than an earlier read through this node".into())
-            }
-            other => other,
-        }
+    /// Returns the local copy of the cluster metadata, or `None` before the first one arrives.
+    pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.metadata.get()
     }
 
-    async fn try_any_read(
-        &self,
-        node: NodeId,
-        read: &GroupRead<impl ToRead>,
-        has_timed_out: &AtomicBool,
-        deadline: Instant,
-    ) -> Attempt<GroupResponse> {
-        // Reads are safe to retry, so limit each attempt instead of spending the entire deadline on one.
-        let attempt_deadline = deadline.min(Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX));
-        tracing::debug!(target: TARGET, group = read.group, node, "route");
-        if node == self.id {
-            return attempt_of(self.read_from_replica(read, attempt_deadline).await);
-        }
-        let read = GroupRead { timeout_ms: millis_until(attempt_deadline), ..read.clone() };
-        let body = rpc::put_read(&read, trace::current_trace().as_deref());
-        let started = Instant::now();
-        let mut call = pin!(self.call_unless_failed(node, rpc::READ, body, left(deadline)));
-        let mut wait = left(attempt_deadline);
-        let response = loop {
-            if let Ok(response) = timeout(wait, &mut call).await {
-                break response;
-            }
-            // The first timeout may be a lost response. After that, a responsive leader is probably still executing a
-            // heavy read or sending a large value, which another retry would only start again.
-            let is_first_timeout = !has_timed_out.swap(true, Ordering::Relaxed);
-            let is_replaced = self.presumed_leader(read.group).is_some_and(|leader| leader != node);
-            if is_first_timeout || is_replaced || self.is_unresponsive(node) {
-                break Err(CallError::Lost("no response in time".into()));
-            }
-            wait = LEADER_CHECK_INTERVAL;
-        };
-        record_forwarded(started);
-        // Decoding a collection copies it.
-        let is_large = response.as_ref().is_ok_and(|response| response.len() > HEAVY_STRING_BYTES);
-        let decode = move || response.map(|response| rpc::forwarded(response, rpc::response));
-        // Reads have no side effects, so any failure can be retried on another node.
-        match blocking::compute_if(is_large, decode).await {
-            Ok(Ok(response)) => attempt_of(response),
-            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
-            Err(error) => Attempt::Unavailable(error.to_string()),
-        }
+    /// Waits up to [`ROUTE_PAUSE`] for a newer slot table, after a request was misrouted.
+    pub(crate) async fn await_table(&self) {
+        let mut metadata = self.metadata.subscribe();
+        // Even after a timeout, the retry may reach the new owner.
+        let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
     }
 
-    /// Proposes a batch to the local replica. The group commit expects `requests` more once it is applied.
-    pub(super) async fn propose_local(
-        &self,
-        group: GroupId,
-        batch: Batch,
-        requests: usize,
-        deadline: Instant,
-    ) -> Forwarded<Replies> {
-        let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
-        self.admit_write(&replica, &batch)?;
-        let staged = staged_batch(&replica, &batch);
-        let executed = staged.as_ref().unwrap_or(&batch);
-        if let Some(detail) = replica.quotas().refusal(executed) {
-            return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
-        }
-        let waiting = replica.latches().await_keys(executed);
-        let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
-            Ok(Ok(tickets)) => tickets,
-            Ok(Err(Contended::WouldDeadlock)) => {
-                let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
-                return Ok(Replies { time_ms: replica.now_ms(), replies });
-            }
-            Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
-            // The sender of a joined batch resends its writes separately.
-            Ok(Err(Contended::Joined)) | Err(_) => {
-                return Err(Declined::Error(contention_timeout().group(group)));
-            }
-        };
-        let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
-        let bytes = batch.commands.len();
-        let _round = self.group_commit.join(requests);
-        match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
-            Ok(Ok(replies)) => Ok(replies),
-            Ok(Err(error)) => {
-                self.storage.check_disk.notify_one();
-                Err(declined(group, bytes, deadline, error))
-            }
-            Err(_) => Err(Declined::Error(unknown(
-                group,
-                deadline,
-                "timed out waiting for it to be committed \
-                and applied"
-                    .into(),
-            ))),
-        }
+    /// Like [`Self::metadata`], but fails with `not-ready` if there is none.
+    pub fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
+        self.metadata().ok_or_else(|| self.no_metadata())
     }
 
-    /// Reads from the local replica, which must be the leader unless the consistency is `local`.
-    pub(crate) async fn read_from_replica(
-        &self,
-        read: &GroupRead<impl ToRead>,
-        deadline: Instant,
-    ) -> Forwarded<GroupResponse> {
-        let Some(replica) = self.storage.replicas.get(read.group) else {
-            return Err(Declined::NotLeader(None));
-        };
-        if read.consistency == Consistency::Local {
-            self.check_log(read.group)?;
-            if !self.knows_its_slots(&replica) {
-                return Err(Declined::NotLeader(None));
-            }
-            return Ok(self.read_local(&replica, &read.query).await);
-        }
-        self.admit_leading(&replica)?;
-        let reading = replica.reads().read(&read.query, proof(read.consistency), deadline);
-        let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
-        let reading = confirmed(read.group, reading.instrument(span).await)?;
-        Ok(GroupResponse { reading, staleness_ms: None })
+    pub(super) fn no_metadata(&self) -> Error {
+        Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
     }
-}
 
-/// Returns how the leader must confirm its leadership for a read that it executes itself.
-fn proof(consistency: Consistency) -> LeadershipProof {
-    if consistency == Consistency::Lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
+    /// Returns the group that owns a slot according to the local slot table, or fails with `not-ready`.
+    pub fn group_of(&self, slot: Slot) -> Result<GroupId> {
+        self.with_metadata(|metadata| owner_of(metadata, slot))
+    }
+
+    pub(super) fn with_metadata<T>(&self, look_up: impl FnOnce(&ClusterMetadata) -> Result<T>) -> Result<T> {
+        self.metadata.with(look_up).unwrap_or_else(|| Err(self.no_metadata()))
+    }
+
+    /// Returns the group of these slots, or `None` if they are in several groups.
+    pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
+        self.with_metadata(|metadata| common_group(metadata, slots))
+    }
+
+    /// Waits briefly for a group's slot migration to finish.
+    pub(crate) async fn await_move(&self, group: GroupId, deadline: Instant) -> Result<()> {
+        if let Some(error) = moving(group, deadline) {
+            return Err(error);
+        }
+        self.await_table().await;
+        Ok(())
+    }
 }
 
 pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
@@ -389,17 +220,7 @@ pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
     }
 }
 
-/// Converts the result of a leader read. If leadership could not be confirmed, the read may be retried
-/// elsewhere.
-fn confirmed<T>(group: GroupId, read: Result<T, ReadIndexError>) -> Forwarded<T> {
-    read.map_err(|error| match error {
-        ReadIndexError::NotLeader(hint) => Declined::NotLeader(hint),
-        ReadIndexError::QueueFull => Declined::Error(queue_full(group)),
-        ReadIndexError::NoQuorum(_) => Declined::NotLeader(None),
-    })
-}
-
-fn record_forwarded(started: Instant) {
+pub(super) fn record_forwarded(started: Instant) {
     trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
 
@@ -407,18 +228,6 @@ fn record_forwarded(started: Instant) {
 /// have to report an unknown outcome.
 pub(super) fn wait_deadline(deadline: Instant) -> Instant {
     deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
-}
-
-fn declined(group: GroupId, bytes: usize, deadline: Instant, error: ProposeError) -> Declined {
-    match error {
-        ProposeError::NotLeader(hint) => Declined::NotLeader(hint),
-        ProposeError::QueueFull => Declined::Error(queue_full(group)),
-        ProposeError::TooLarge => Declined::Error(too_large(group, bytes)),
-        ProposeError::Malformed(error) => {
-            Declined::Error(Error::not_applied(ErrorKind::BadRequest, error.to_string()).group(group))
-        }
-        ProposeError::Unknown(why) => Declined::Error(unknown(group, deadline, why)),
-    }
 }
 
 pub(super) fn too_large(group: GroupId, bytes: usize) -> Error {
@@ -456,6 +265,26 @@ pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
 
 pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {
     error.kind == ErrorKind::Moving && Instant::now() + ROUTE_PAUSE < deadline
+}
+
+pub(super) fn owner_of(metadata: &ClusterMetadata, slot: Slot) -> Result<GroupId> {
+    metadata
+        .group_of(slot)
+        .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group")))
+}
+
+pub(super) fn common_group(
+    metadata: &ClusterMetadata,
+    slots: impl Iterator<Item = Slot>,
+) -> Result<Option<GroupId>> {
+    let mut groups = slots.map(|slot| owner_of(metadata, slot));
+    let group = groups.next().ok_or_else(no_key)??;
+    for other in groups {
+        if other? != group {
+            return Ok(None);
+        }
+    }
+    Ok(Some(group))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use quorate_util::random;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Requests;
+use super::Writer;
 use crate::errors::nothing_written;
 use crate::limits::{STAGED_CHUNKS_IN_FLIGHT, STAGING_PROGRESS_TIMEOUT};
 use crate::txn::resolver::DecidedTxn;
@@ -43,7 +43,7 @@ impl Staged {
         self.chunks
     }
 
-    /// Leaves the value in the group, for [`Requests::resume_staging`]. The leader drops it if it stalls.
+    /// Leaves the value in the group, for [`Writer::resume_staging`]. The leader drops it if it stalls.
     pub(crate) fn keep(mut self) {
         self.resolver = None;
     }
@@ -64,7 +64,7 @@ impl Drop for Staged {
     }
 }
 
-impl Requests {
+impl Writer {
     /// Stages all chunks of `writer`, which are encoded off the event loop. Progress extends `deadline`.
     pub async fn stage(
         &self,
@@ -92,7 +92,8 @@ impl Requests {
 
     /// Returns the start of a value of `bytes` that a client sends in chunks.
     pub(crate) fn imported_start(&self, namespace: NamespaceId, bytes: u64) -> StageStart {
-        let quota = self.metadata().and_then(|metadata| metadata.settings.get(&namespace)?.memory_max_bytes);
+        let quota =
+            self.router.metadata().and_then(|metadata| metadata.settings.get(&namespace)?.memory_max_bytes);
         StageStart::Imported { bytes, namespace, quota_bytes: quota.unwrap_or(u64::MAX) }
     }
 
@@ -103,7 +104,7 @@ impl Requests {
 
     /// Like [`Self::begin_staging`], for a transfer of which an earlier request has sent this many chunks.
     pub(crate) fn resume_staging(&self, group: GroupId, start: StageStart, id: TxnId, chunks: u64) -> Staged {
-        Staged { id, group, start, chunks, resolver: Some(self.resolved.sender()) }
+        Staged { id, group, start, chunks, resolver: Some(self.resolver.clone()) }
     }
 
     /// Sends the next chunks of a value, a few at a time, and waits until they are committed. After each step,

@@ -18,7 +18,7 @@ use quorate_group::{Group, GroupQuery, QueryResult};
 use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout};
 
-use super::Requests;
+use super::Reader;
 use super::follower_read::ReadIndexClient;
 use crate::limits::{FIRST_REFRESH_MAX, READ_ATTEMPT_MAX, STALE_REFRESH};
 use crate::rpc::GroupResponse;
@@ -62,11 +62,12 @@ impl MonotonicReads {
     }
 }
 
-impl Requests {
+impl Reader {
     /// Returns whether a replica has caught up with the slot epoch in the metadata. If a slot migrated away
     /// and back, an older replica would return its outdated contents.
     pub(super) fn knows_its_slots(&self, replica: &Group) -> bool {
-        let known = self.metadata().and_then(|metadata| metadata.slot_epochs.get(&replica.id()).copied());
+        let known =
+            self.router.metadata().and_then(|metadata| metadata.slot_epochs.get(&replica.id()).copied());
         known.is_none_or(|known| replica.map().read().owned().0 >= known)
     }
 
@@ -85,7 +86,7 @@ impl Requests {
         let reading = replica.reads().read_stale(query);
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.reads().begin_refresh() {
             let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
-            let within = self.with_round_trips(READ_ATTEMPT_MAX);
+            let within = self.router.with_round_trips(READ_ATTEMPT_MAX);
             task::spawn(async move {
                 refresh(&read_indexes, &replica, within).await;
                 replica.reads().end_refresh();

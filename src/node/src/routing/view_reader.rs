@@ -11,7 +11,7 @@ use quorate_net::transport::{Lane, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use super::Requests;
+use super::Router;
 use super::fetch::FetchStart;
 use super::router::{Attempt, attempt_of};
 use crate::limits::FROZEN_VIEW_PIECE_TIMEOUT;
@@ -55,10 +55,15 @@ impl Drop for ViewReader {
     }
 }
 
-impl Requests {
+/// Opens and reads frozen views, at this node and at others.
+pub struct Views {
+    pub(super) router: Arc<Router>,
+}
+
+impl Views {
     /// Returns the reader of a view that exists, or is about to.
     pub fn view_reader(&self, node: NodeId, id: u64) -> ViewReader {
-        ViewReader { storage: self.storage.clone(), node, id, is_bulk: false }
+        ViewReader { storage: self.router.storage.clone(), node, id, is_bulk: false }
     }
 
     /// Returns the piece of a view at a cursor.
@@ -79,7 +84,7 @@ impl Requests {
 
     /// Sends a request to the node of a view.
     pub(crate) async fn call_view(&self, reader: &ViewReader, request: ViewRequest) -> Attempt<Bytes> {
-        if reader.node == self.id {
+        if reader.node == self.router.id {
             return attempt_of(self.serve_view(reader.id, request).await);
         }
         let body = wire::encode(|out| put_value(out, &(reader.id, request)));
@@ -94,9 +99,13 @@ impl Requests {
         body: Bytes,
     ) -> Attempt<Bytes> {
         let response = if reader.is_bulk {
-            self.transport.call(reader.node, Lane::Bulk, service, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+            self.router
+                .storage
+                .transport
+                .call(reader.node, Lane::Bulk, service, body, FROZEN_VIEW_PIECE_TIMEOUT)
+                .await
         } else {
-            self.call_unless_failed(reader.node, service, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+            self.router.call_unless_failed(reader.node, service, body, FROZEN_VIEW_PIECE_TIMEOUT).await
         };
         match response.map(|response| rpc::forwarded(response, Decoder::bytes)) {
             Ok(Ok(response)) => attempt_of(response),
@@ -114,10 +123,10 @@ impl Requests {
         match request {
             ViewRequest::Fetch(start) => self.start_fetch(id, start).await,
             ViewRequest::Piece(cursor) => {
-                self.storage.views.piece(id, cursor.into()).await.map_err(Declined::Error)
+                self.router.storage.views.piece(id, cursor.into()).await.map_err(Declined::Error)
             }
             ViewRequest::Release => {
-                self.storage.views.remove(id);
+                self.router.storage.views.remove(id);
                 Ok(Bytes::new())
             }
         }

@@ -8,7 +8,6 @@ use futures_util::future::{join, join_all};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES};
-use quorate_base::slot::Slot;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::Batch;
@@ -17,9 +16,9 @@ use quorate_util::outcome::Outcome;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use super::Requests;
 use super::large_command::unstaged_bytes_max;
-use super::router::{moving, should_reroute};
-use super::{Requests, owner_of};
+use super::router::{common_group, moving, should_reroute};
 use crate::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::txn::{after_progress, contention_timeout};
@@ -77,7 +76,7 @@ impl Requests {
             }
             (completed_before, round_started_at) = (completed, Some(Instant::now()));
             if is_moving {
-                Box::pin(self.await_table()).await;
+                Box::pin(self.router.await_table()).await;
             }
         }
     }
@@ -91,7 +90,7 @@ impl Requests {
         let (mut cross_group, mut within, mut blocked) =
             (Vec::new(), None::<BTreeSet<&Key>>, BTreeSet::new());
         // With two versions of the slot table, two writes to one key could go to different groups at the same time.
-        let metadata = self.require_metadata();
+        let metadata = self.router.require_metadata();
         for (index, write) in writes.iter().enumerate() {
             if results[index].is_some() {
                 continue;
@@ -122,11 +121,6 @@ impl Requests {
         (groups, cross_group)
     }
 
-    /// Returns the group of these slots, or `None` if they are in several groups.
-    pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
-        self.with_metadata(|metadata| common_group(metadata, slots))
-    }
-
     /// Sends some writes to their group, and records the results that are final.
     pub(super) async fn write_to_group(
         &self,
@@ -141,7 +135,7 @@ impl Requests {
         let is_moving = of.is_moving;
         of.settle(results, deadline);
         if is_moving {
-            Box::pin(self.await_table()).await;
+            Box::pin(self.router.await_table()).await;
         }
     }
 
@@ -156,10 +150,10 @@ impl Requests {
     ) {
         let (mut sent, mut reply_bytes) = (0, 0);
         while sent < of.indexes.len() && reply_bytes < ENTRY_BUDGET_BYTES {
-            let batch = next_batch(self.metadata().as_deref(), writes, &of.indexes[sent..], weakest);
+            let batch = next_batch(self.router.metadata().as_deref(), writes, &of.indexes[sent..], weakest);
             let count = batch.count as usize;
             let is_staged = count == 1 && batch.commands.len() > unstaged_bytes_max();
-            let response = self.write_group(of.group, batch, deadline).await;
+            let response = self.writer.write_group(of.group, batch, deadline).await;
             if is_staged && response.is_ok() {
                 deadline = after_progress(deadline);
             }
@@ -194,20 +188,6 @@ pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) ->
         Some(group) => Ok(Some(group)),
         None => common_group(metadata, command.keys().map(Key::slot)),
     }
-}
-
-fn common_group(metadata: &ClusterMetadata, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
-    let mut groups = slots.map(|slot| owner_of(metadata, slot));
-    let no_key = || {
-        Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
-    };
-    let group = groups.next().ok_or_else(no_key)??;
-    for other in groups {
-        if other? != group {
-            return Ok(None);
-        }
-    }
-    Ok(Some(group))
 }
 
 /// Fails the writes that were not applied yet if the replies so far have reached their limit. The first write is never

@@ -6,7 +6,7 @@
 //! again on its own.
 
 use std::mem::replace;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
@@ -19,20 +19,22 @@ use quorate_common::trace::{Protocol, RequestContext, RequestTimings, RequestTra
 use quorate_group::Batch;
 use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
 use quorate_util::outcome::Outcome;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Requests;
+use super::Router;
+use super::admission::Admission;
+use super::group_commit::GroupCommit;
 use super::large_command::is_large_command;
+use super::proposal::Proposals;
 use super::router::unknown;
 use crate::limits::GROUP_COMMIT_BYTES_MAX;
 use crate::rpc::Forwarded;
-
-/// The open batches of writes, to all groups.
-pub(super) type WriteBatches = Batches<OpenWrites, BatchResult>;
+use crate::txn::resolver::DecidedTxn;
 
 /// The requests of an open batch.
 #[derive(Debug, Default)]
-pub(super) struct OpenWrites {
+struct OpenWrites {
     group: GroupId,
     class: Option<Class>,
     requests: Vec<Batch>,
@@ -55,7 +57,7 @@ enum Class {
 }
 
 #[derive(Debug)]
-pub(super) struct BatchResult {
+struct BatchResult {
     /// Each request takes its own replies out.
     replies: Result<Mutex<Replies>>,
     /// The requests, if they must be sent again on their own.
@@ -107,7 +109,33 @@ impl OpenWrites {
     }
 }
 
-impl Requests {
+/// Executes writes within one group.
+pub struct Writer {
+    /// For the tasks that execute batches.
+    this: Weak<Self>,
+    pub(crate) router: Arc<Router>,
+    /// The checks that precede a proposal.
+    pub admission: Admission,
+    write_batches: Batches<OpenWrites, BatchResult>,
+    pub(super) group_commit: Arc<GroupCommit>,
+    pub(crate) proposals: Proposals,
+    /// Receives the staged values that are no longer needed.
+    pub(super) resolver: mpsc::Sender<DecidedTxn>,
+}
+
+impl Writer {
+    pub(super) fn new(router: Arc<Router>, resolver: mpsc::Sender<DecidedTxn>) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            admission: Admission::new(router.clone()),
+            write_batches: Batches::default(),
+            group_commit: Arc::default(),
+            proposals: Proposals::new(router.id),
+            resolver,
+            router,
+        })
+    }
+
     /// Executes commands exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only
     /// if no leader responds before the deadline, or if they are `async`. A large command is staged first, and its
     /// progress extends the deadline.
@@ -126,9 +154,9 @@ impl Requests {
             );
             self.group_commit.arrive();
             if let Some(execution) = execution
-                && let Some(requests) = self.this.upgrade()
+                && let Some(writer) = self.this.upgrade()
             {
-                task::spawn(requests.execute_batch(execution));
+                task::spawn(writer.execute_batch(execution));
             }
             let result = completion.wait().await;
             let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
@@ -149,7 +177,7 @@ impl Requests {
         let (group, is_urgent) =
             execution.inspect(|open| (open.group, is_urgent(&open.requests[0], open.bytes)));
         // A remote leader holds the batch for its own group commit.
-        if !is_urgent && self.storage.replicas.get(group).is_some_and(|replica| replica.leads()) {
+        if !is_urgent && self.router.storage.replicas.get(group).is_some_and(|replica| replica.leads()) {
             self.group_commit.next().await;
         }
         self.group_commit.gather().await;

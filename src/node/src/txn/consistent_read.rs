@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::metadata::META_GROUP;
-use crate::routing::Requests;
+use crate::routing::{Reader, Requests};
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk, WriteOk};
 
@@ -70,10 +70,10 @@ impl KeyStart {
     }
 }
 
-impl Requests {
+impl Reader {
     /// Returns one [`KeyStart`] for each read. Must be called before the reads begin.
     pub(crate) fn starts_of(&self, reads: &[Read]) -> Vec<KeyStart> {
-        let metadata = self.metadata();
+        let metadata = self.router.metadata();
         let start = |read: &Read| {
             // No result comes from the meta group, so a key without a group counts as changed.
             let group = metadata
@@ -86,7 +86,7 @@ impl Requests {
         // One group needs no conditions, because its keys are read from one state.
         if starts.iter().any(|start| start.group != starts[0].group) {
             for (start, read) in starts.iter_mut().zip(reads) {
-                let replica = self.storage.replicas.get(start.group);
+                let replica = self.router.storage.replicas.get(start.group);
                 start.condition =
                     replica.and_then(|replica| replica.map().read().view().unchanged_condition(&read.key));
             }
@@ -102,7 +102,7 @@ impl Requests {
         // An absent key may have been deleted or have expired since. Only a replica that has all changes up to the
         // read can rule that out.
         let Some(absent @ Condition::AbsentSince(_)) = start.condition else { return false };
-        let Some(replica) = self.storage.replicas.get(start.group) else { return false };
+        let Some(replica) = self.router.storage.replicas.get(start.group) else { return false };
         let map = replica.map().read();
         found.group == start.group && map.version() >= found.version && map.meets(key, absent)
     }
@@ -114,30 +114,6 @@ impl Requests {
             || (0..reads.len()).all(|at| self.is_unchanged(&starts[at], &reads[at].key, found[at]))
     }
 
-    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
-    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
-        if reads.iter().any(|read| read.consistency == Consistency::Local) {
-            return self.read_many(reads, deadline).await;
-        }
-        for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
-            let starts = self.starts_of(reads);
-            let results = self.read_many(reads, deadline).await;
-            self.versions.learn(&results);
-            let found: Vec<&ReadOk> = results.iter().flatten().collect();
-            let all_succeeded = found.len() == reads.len();
-            if !all_succeeded || mutant!(ReadBetweenCommits) || self.is_snapshot(reads, &starts, &found) {
-                return results;
-            }
-            let keys = reads.iter().map(|read| &read.key);
-            let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
-            // Boxing keeps the state of the rarer cases out of the future of every read.
-            if Box::pin(self.are_unchanged(&found, deadline)).await.unwrap_or(false) {
-                return results;
-            }
-        }
-        Box::pin(self.read_by_transaction(reads, deadline)).await
-    }
-
     /// Returns whether all conditions are currently true. If so, they were all true at one time: after the
     /// last of them was observed and before this call returned.
     pub(crate) async fn are_unchanged(
@@ -147,7 +123,7 @@ impl Requests {
     ) -> Result<bool> {
         let mut groups: BTreeMap<GroupId, Vec<(&Key, Condition)>> = BTreeMap::new();
         for (key, condition) in watched {
-            groups.entry(self.group_of(key.slot())?).or_default().push((key, *condition));
+            groups.entry(self.router.group_of(key.slot())?).or_default().push((key, *condition));
         }
         let checks = groups.into_iter().map(async |(group, keys)| {
             let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::Compare(keys));
@@ -157,6 +133,35 @@ impl Requests {
         let responses: Result<Vec<bool>> = join_all(checks).await.into_iter().collect();
         Ok(responses?.into_iter().all(|is_unchanged| is_unchanged))
     }
+}
+
+impl Requests {
+    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
+    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        if reads.iter().any(|read| read.consistency == Consistency::Local) {
+            return self.reader.read_many(reads, deadline).await;
+        }
+        for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
+            let starts = self.reader.starts_of(reads);
+            let results = self.reader.read_many(reads, deadline).await;
+            self.reader.versions.learn(&results);
+            let found: Vec<&ReadOk> = results.iter().flatten().collect();
+            let all_succeeded = found.len() == reads.len();
+            if !all_succeeded
+                || mutant!(ReadBetweenCommits)
+                || self.reader.is_snapshot(reads, &starts, &found)
+            {
+                return results;
+            }
+            let keys = reads.iter().map(|read| &read.key);
+            let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
+            // Boxing keeps the state of the rarer cases out of the future of every read.
+            if Box::pin(self.reader.are_unchanged(&found, deadline)).await.unwrap_or(false) {
+                return results;
+            }
+        }
+        Box::pin(self.read_by_transaction(reads, deadline)).await
+    }
 
     /// Reads heavily contended keys in a transaction, which locks them briefly.
     pub async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
@@ -164,7 +169,7 @@ impl Requests {
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
             .collect();
-        let result = self.commit(&Txn::new(Vec::new(), commands), deadline).await;
+        let result = self.coordinator.commit(&Txn::new(Vec::new(), commands), deadline).await;
         let (group, time_ms, replies) = match result {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),

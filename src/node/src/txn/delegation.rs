@@ -42,7 +42,8 @@ impl DelegatedProposal<'_> {
     /// # Errors
     /// With an unknown outcome, if the group does not respond before the deadline.
     pub async fn recover(&self, deadline: Instant) -> Result<Option<Bytes>> {
-        let recovered = self.node.inner.requests.recover(self.group, self.pending.id(), deadline).await?;
+        let recovered =
+            self.node.inner.requests.writer.recover(self.group, self.pending.id(), deadline).await?;
         let Some(Replies { mut replies, .. }) = recovered else { return Ok(None) };
         match replies.pop() {
             Some(Reply::Recovered(result)) => Ok(Some(result)),
@@ -57,7 +58,7 @@ impl DelegatedProposal<'_> {
 impl Node {
     /// Begins a proposal in a group, for another node to commit.
     pub fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
-        DelegatedProposal { node: self, group, pending: self.inner.requests.proposals.begin(group) }
+        DelegatedProposal { node: self, group, pending: self.inner.requests.writer.proposals.begin(group) }
     }
 
     /// Makes one attempt to commit a transaction on behalf of other nodes, and releases the latches. After
@@ -72,10 +73,10 @@ impl Node {
     ) -> Result<WriteOk> {
         let requests = &self.inner.requests;
         let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
-        requests.check_rate_limits(namespace.into_iter())?;
+        requests.writer.admission.check_rate_limits(namespace.into_iter())?;
         let latch = latches.as_ref().map(|latches| latches.id);
         let options = CommitOptions { latch, pipeline: None, delegation: Some(delegation) };
-        let result = requests.commit_as(&txn, options, deadline).await;
+        let result = requests.coordinator.commit_as(&txn, options, deadline).await;
         requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
         result
     }

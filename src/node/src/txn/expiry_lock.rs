@@ -15,13 +15,12 @@ use quorate_util::random;
 use tokio::time::Instant;
 
 use super::heartbeat::HeartbeatSender;
-use super::resolver::DecidedTxn;
-use crate::routing::Requests;
+use super::resolver::{DecidedTxn, Resolver};
 use crate::{Consistency, Latches, Node, ReadOk};
 
 /// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when it is dropped.
 pub struct ExpiryLock {
-    requests: Arc<Requests>,
+    resolver: Arc<Resolver>,
     id: TxnId,
     groups: Vec<GroupId>,
     _heartbeats: HeartbeatSender,
@@ -38,7 +37,7 @@ impl Drop for ExpiryLock {
     fn drop(&mut self) {
         let groups = std::mem::take(&mut self.groups);
         let abort = DecidedTxn { id: self.id, commits: false, groups, decider: None, _round: None };
-        self.requests.resolve_later(abort);
+        self.resolver.resolve_later(abort);
     }
 }
 
@@ -57,21 +56,22 @@ impl Node {
         let requests = &self.inner.requests;
         let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
         for key in keys {
-            by_group.entry(requests.group_of(key.slot())?).or_default().push(key.clone());
+            by_group.entry(requests.router.group_of(key.slot())?).or_default().push(key.clone());
         }
         let id = TxnId(random::bits128());
         let lock = ExpiryLock {
-            requests: requests.clone(),
+            resolver: requests.resolver.clone(),
             id,
             groups: by_group.keys().copied().collect(),
-            _heartbeats: requests.send_txn_heartbeats(id),
+            _heartbeats: requests.resolver.send_txn_heartbeats(id),
         };
         let mut entries = Vec::with_capacity(keys.len());
         for (group, keys) in by_group {
             let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
             let txn = Txn::new(Vec::new(), keys.iter().map(get).collect());
             let prepare = Prepare { id, coordinator: group, in_order: false, is_pipeline: false, txn };
-            let prepared = requests.apply_step(group, Command::Prepare(prepare), Some(latches.id), deadline);
+            let prepared =
+                requests.coordinator.apply_step(group, Command::Prepare(prepare), Some(latches.id), deadline);
             let Ok(prepared) = prepared.await else { continue };
             for (key, reply) in keys.into_iter().zip(prepared.replies) {
                 let Reply::Found(Some(entry)) = reply else { continue };

@@ -15,8 +15,8 @@ use quorate_state::command::TxnId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::resolver::Resolver;
 use crate::limits::{TXN_HEARTBEAT_INTERVAL, TXN_HEARTBEAT_TIMEOUT};
-use crate::routing::Requests;
 use crate::rpc;
 
 /// The coordinator of each large transaction, and the time of its last heartbeat.
@@ -41,12 +41,15 @@ impl Drop for HeartbeatSender {
     }
 }
 
-impl Requests {
+impl Resolver {
     /// Reports that this node is still coordinating a transaction, until the result is dropped.
     pub fn send_txn_heartbeats(&self, id: TxnId) -> HeartbeatSender {
-        let nodes: Vec<NodeId> =
-            self.metadata().map(|metadata| metadata.nodes.keys().copied().collect()).unwrap_or_default();
-        let transport = self.storage.transport.clone();
+        let nodes: Vec<NodeId> = self
+            .router
+            .metadata()
+            .map(|metadata| metadata.nodes.keys().copied().collect())
+            .unwrap_or_default();
+        let transport = self.router.storage.transport.clone();
         let body = wire::encode(|out| put_value(out, &id));
         HeartbeatSender(task::spawn(async move {
             loop {
@@ -71,7 +74,7 @@ impl Requests {
     pub(super) fn has_live_coordinator(&self, id: TxnId) -> bool {
         let last = self.txn_heartbeats.0.lock().get(&id).copied();
         last.is_some_and(|(coordinator, received_at)| {
-            received_at.elapsed() < TXN_HEARTBEAT_TIMEOUT && !self.has_failed(coordinator)
+            received_at.elapsed() < TXN_HEARTBEAT_TIMEOUT && !self.router.has_failed(coordinator)
         })
     }
 }

@@ -18,14 +18,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::CommitOptions;
+use super::{CommitOptions, Coordinator};
 use crate::WriteOk;
 use crate::deadline::left;
 use crate::limits::{
     PIPELINE_COMBINED_BYTES_MAX, PIPELINE_COMBINED_COMMANDS_MAX, PIPELINE_COMBINED_TIME_MIN,
     PIPELINE_ROUND_MAX,
 };
-use crate::routing::Requests;
 
 /// A round lasts until all clones of this are dropped, which is when its keys are unlocked. A message on the channel
 /// reports that a segment has committed separately.
@@ -68,7 +67,7 @@ pub(super) struct PipelineSteps {
     pub(super) round: Option<Round>,
 }
 
-impl Requests {
+impl Coordinator {
     /// Commits commands atomically. Each has its keys in one of `groups`, which are sorted, and `bytes` is their estimated
     /// size. The reply is [`Reply::Many`], or a rejection if they are too large for one transaction.
     pub(crate) async fn commit_segment(
@@ -148,14 +147,14 @@ impl Requests {
                     }
                 }
             };
-            let _ = timeout(self.with_round_trips(PIPELINE_ROUND_MAX), end).await;
+            let _ = timeout(self.router.with_round_trips(PIPELINE_ROUND_MAX), end).await;
         }
     }
 
     async fn commit_combined(self: Arc<Self>, Queue { commands, segments, .. }: Queue, round: Round) {
         let Some(deadline) = segments.iter().map(|segment| segment.deadline).max() else { return };
         let txn = Txn::new(Vec::new(), commands);
-        let prepare_by = deadline.min(Instant::now() + self.with_round_trips(PIPELINE_ROUND_MAX));
+        let prepare_by = deadline.min(Instant::now() + self.router.with_round_trips(PIPELINE_ROUND_MAX));
         let steps = PipelineSteps { prepare_by, round: Some(round.clone()) };
         // A receiver is gone if its request was cancelled or has timed out.
         match self.commit_pipelined(&txn, &steps, deadline).await {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quorate_base::{GroupId, mutant, task};
 use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Finish, Forget, Reply, Resolve, TxnId};
@@ -18,12 +19,13 @@ use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
+use super::heartbeat::TxnHeartbeats;
 use super::pipeline::Round;
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
 };
-use crate::routing::Requests;
+use crate::routing::{Router, Writer};
 
 /// A transaction whose decision is known.
 #[derive(Debug, Clone)]
@@ -40,39 +42,36 @@ pub struct DecidedTxn {
     pub _round: Option<Round>,
 }
 
-/// The queue of decided transactions that await resolution.
-#[derive(Debug)]
-pub(crate) struct ResolverQueue {
+/// Brings every transaction that has prepared to its end.
+pub struct Resolver {
+    pub(super) router: Arc<Router>,
+    writer: Arc<Writer>,
     queue: mpsc::Sender<DecidedTxn>,
-    receiver: parking_lot::Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
+    receiver: Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
+    pub(crate) txn_heartbeats: TxnHeartbeats,
 }
 
-impl Default for ResolverQueue {
-    fn default() -> Self {
-        let (queue, receiver) = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
-        Self { queue, receiver: parking_lot::Mutex::new(Some(receiver)) }
+impl Resolver {
+    pub(crate) fn new(
+        writer: Arc<Writer>,
+        (queue, receiver): (mpsc::Sender<DecidedTxn>, mpsc::Receiver<DecidedTxn>),
+    ) -> Self {
+        let (router, receiver) = (writer.router.clone(), Mutex::new(Some(receiver)));
+        Self { router, writer, queue, receiver, txn_heartbeats: TxnHeartbeats::default() }
     }
-}
 
-impl ResolverQueue {
-    pub(crate) fn sender(&self) -> mpsc::Sender<DecidedTxn> {
-        self.queue.clone()
-    }
-}
-
-impl Requests {
     /// Queues a decision for delivery to its groups in the background.
     pub fn resolve_later(&self, txn: DecidedTxn) {
         // If the queue is full, the group leaders resolve the transaction once it is overdue.
-        let _ = self.resolved.queue.try_send(txn);
+        let _ = self.queue.try_send(txn);
     }
 
     /// Delivers the queued decisions, and resolves overdue transactions. Never returns.
     pub async fn resolve_txns(self: Arc<Self>) {
-        let Some(mut queue) = self.resolved.receiver.lock().take() else { return };
+        let Some(mut queue) = self.receiver.lock().take() else { return };
         let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());
         let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);
-        let mut health = self.storage.transport.watch_health();
+        let mut health = self.router.storage.transport.watch_health();
         loop {
             tokio::select! {
                 received = queue.recv_many(&mut decided, TXN_DECISIONS_QUEUED_MAX) => {
@@ -88,8 +87,8 @@ impl Requests {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
                     }
                     // A coordinator that is alive needs two proposals after the first prepare: another one, and the decision.
-                    let age = self.with_round_trips(self.with_round_trips(age));
-                    for group in self.storage.data_groups().filter(|group| group.leads()) {
+                    let age = self.router.with_round_trips(self.router.with_round_trips(age));
+                    for group in self.router.storage.data_groups().filter(|group| group.leads()) {
                         task::spawn(self.clone().resolve_overdue(group, age));
                     }
                 }
@@ -100,7 +99,8 @@ impl Requests {
 
     /// Returns the time since the latest failure of a node that has not recovered.
     fn time_since_failure(&self) -> Option<Duration> {
-        let failed = self.storage.transport.healths().into_iter().filter(|(_, health)| health.is_gone());
+        let failed =
+            self.router.storage.transport.healths().into_iter().filter(|(_, health)| health.is_gone());
         failed.map(|(_, health)| health.time_in_state()).min()
     }
 
@@ -118,12 +118,12 @@ impl Requests {
         }
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         // A removed group has no locks left.
-        let metadata = self.metadata();
+        let metadata = self.router.metadata();
         groups.retain(|group, _| {
             !metadata.as_ref().is_some_and(|metadata| metadata.removed_groups.contains(group))
         });
         let deliver = async |(group, commands): (GroupId, Vec<Command>)| {
-            self.write_group(group, Batch::new(&commands), deadline).await.is_err().then_some(group)
+            self.writer.write_group(group, Batch::new(&commands), deadline).await.is_err().then_some(group)
         };
         let failed: BTreeSet<GroupId> =
             join_all(groups.into_iter().map(deliver)).await.into_iter().flatten().collect();
@@ -138,7 +138,7 @@ impl Requests {
         // If this fails, the decider retries once the decisions are overdue.
         join_all(known.into_iter().map(async |(group, ids)| {
             let forget = Batch::new(&[Command::Forget(Forget { ids })]);
-            self.write_group(group, forget, deadline).await.is_ok()
+            self.writer.write_group(group, forget, deadline).await.is_ok()
         }))
         .await;
     }
@@ -176,11 +176,12 @@ impl Requests {
         mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
         // A group is removed only after all its commits have reached their participants, so this transaction
         // did not commit.
-        if self.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&decider)) {
+        if self.router.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&decider)) {
             return Some(false);
         }
         let resolve = Batch::new(&[Command::Resolve(Resolve { id })]);
-        let response = self.write_group(decider, resolve, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let response =
+            self.writer.write_group(decider, resolve, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         match response.ok()?.replies.pop()? {
             Reply::Decided(commits) => Some(commits),
             _ => None,
@@ -190,7 +191,7 @@ impl Requests {
     /// Returns whether a local replica is the source of a slot migration with this transaction id.
     #[cfg(feature = "mutants")]
     fn gives_slots(&self, id: TxnId) -> bool {
-        self.storage.data_groups().any(|group| group.map().read().txns().released_slots(id).is_some())
+        self.router.storage.data_groups().any(|group| group.map().read().txns().released_slots(id).is_some())
     }
 }
 

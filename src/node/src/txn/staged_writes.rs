@@ -11,7 +11,7 @@ use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
 use crate::Node;
-use crate::routing::Requests;
+use crate::routing::Writer;
 use crate::routing::large_command::unstaged_bytes_max;
 use crate::routing::staging::Staged;
 
@@ -48,11 +48,11 @@ impl Node {
         commands: &mut [Command],
         deadline: &mut Instant,
     ) -> Result<()> {
-        self.inner.requests.stage_writes(writes, commands, deadline).await.map(drop)
+        self.inner.requests.writer.stage_writes(writes, commands, deadline).await.map(drop)
     }
 }
 
-impl Requests {
+impl Writer {
     /// See [`Node::stage_writes`]. Returns the number of chunks that were sent.
     pub(super) async fn stage_writes(
         &self,
@@ -76,7 +76,7 @@ impl Requests {
                 continue;
             }
             let value = Value { content: set.content.clone(), bytes: std::mem::take(&mut set.value) };
-            let group = self.group_of(set.key.slot())?;
+            let group = self.router.group_of(set.key.slot())?;
             let at = earlier.iter().position(|write| write.key == set.key && write.staged.group() == group);
             let base = match at.map(|at| earlier.swap_remove(at)) {
                 // A changed string is sent whole.

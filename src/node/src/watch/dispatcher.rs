@@ -280,7 +280,9 @@ impl Watches {
             }
             let keys = &WatchedKeys::Prefix(Vec::new());
             let (consistency, within) = match confirms {
-                true => (Consistency::Linearizable, self.requests.with_round_trips(WATCH_CONFIRMED_WITHIN)),
+                true => {
+                    (Consistency::Linearizable, self.requests.router.with_round_trips(WATCH_CONFIRMED_WITHIN))
+                }
                 false => (Consistency::Local, REQUEST_TIMEOUT_DEFAULT),
             };
             let changes = match merger.read(&self.requests, keys, consistency, started + within).await {
@@ -298,10 +300,12 @@ impl Watches {
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {
-                let has_all =
-                    merger.cursor.groups().all(|group| self.requests.storage.replicas.get(group).is_some());
+                let has_all = merger
+                    .cursor
+                    .groups()
+                    .all(|group| self.requests.router.storage.replicas.get(group).is_some());
                 let wait = if has_all { confirmed_every } else { WATCH_POLL };
-                let _ = timeout(wait, self.requests.storage.replicas.deps().changes.changed()).await;
+                let _ = timeout(wait, self.requests.router.storage.replicas.deps().changes.changed()).await;
             }
             sleep(pause).await;
         }

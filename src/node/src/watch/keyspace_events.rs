@@ -39,7 +39,7 @@ struct GroupEvents {
 
 /// Publishes the events of the groups that this node leads. Never returns.
 pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<RespBridge>) {
-    let feed = &requests.storage.replicas.deps().key_events;
+    let feed = &requests.router.storage.replicas.deps().key_events;
     let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
     loop {
         let taken = match groups.is_empty() {
@@ -47,7 +47,7 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
             false => timeout(KEY_EVENTS_LEADER_CHECK_INTERVAL, feed.take()).await.unwrap_or_default(),
         };
         let subscribers = resp_bridge.redis();
-        let (Some(metadata), Some(subscribers)) = (requests.metadata(), subscribers) else { continue };
+        let (Some(metadata), Some(subscribers)) = (requests.router.metadata(), subscribers) else { continue };
         let is_published = |event: &KeyEvent| metadata.publishes(event);
         for entry in taken {
             if entry.events.as_ref().is_none_or(|events| events.iter().any(is_published)) {
@@ -57,7 +57,7 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
         let pause_until = Instant::now() + KEY_EVENTS_PAUSE_MAX;
         let publisher = Publisher { metadata: &metadata, subscribers: &*subscribers, feed, pause_until };
         for (&group, events) in &mut groups {
-            let leads = requests.storage.leads(group);
+            let leads = requests.router.storage.leads(group);
             if !leads {
                 events.trim();
             } else if !events.was_leader || !events.entries.is_empty() {
@@ -66,7 +66,7 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
             events.was_leader = leads;
         }
         groups.retain(|&group, _| {
-            metadata.has_keyspace_events() && requests.storage.replicas.get(group).is_some()
+            metadata.has_keyspace_events() && requests.router.storage.replicas.get(group).is_some()
         });
     }
 }

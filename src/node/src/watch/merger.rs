@@ -53,7 +53,7 @@ impl ChangeMerger {
     }
 
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
-        let mut follower = Self::new(WatchCursor::new(&requests.require_metadata()?.cluster_id));
+        let mut follower = Self::new(WatchCursor::new(&requests.router.require_metadata()?.cluster_id));
         let keys = &WatchedKeys::Prefix(Vec::new());
         let ends = follower.pages(requests, keys, Consistency::Linearizable, deadline, |_| None).await?;
         for (group, page) in ends.into_iter().flatten() {
@@ -84,7 +84,7 @@ impl ChangeMerger {
         deadline: Instant,
         after: impl Fn(GroupId) -> Option<ChangePosition>,
     ) -> Result<Option<BTreeMap<GroupId, UnorderedPage>>> {
-        let metadata = requests.require_metadata()?;
+        let metadata = requests.router.require_metadata()?;
         let reads = metadata.groups.keys().map(|&group| {
             let request = ChangesAfter { after: after(group), keys: keys.clone(), waits_for_txns: false };
             async move {
@@ -149,7 +149,7 @@ pub(super) async fn read_page(
     deadline: Instant,
 ) -> Result<Option<ChangesPage>> {
     let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request));
-    match requests.read_group(read, deadline).await?.reading.output {
+    match requests.reader.read_group(read, deadline).await?.reading.output {
         QueryOutput::Changes(page) => Ok(page),
         _ => Err(Error::of_read(
             ErrorKind::Internal,

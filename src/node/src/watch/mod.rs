@@ -339,7 +339,8 @@ impl Watcher {
         if reads.is_empty() {
             return Ok(());
         }
-        let found = self.requests.read_at_least(&reads, 1, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let found =
+            self.requests.reader.read_at_least(&reads, 1, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         if let Some(&unread) = indexes.get(found.len()) {
             chunk.truncate(unread);
         }
@@ -370,7 +371,7 @@ impl Watcher {
         match &mut self.phase {
             WatchPhase::New => self.join().await,
             WatchPhase::CatchingUp(inbox, start, merger) => {
-                if let Some(metadata) = self.requests.metadata() {
+                if let Some(metadata) = self.requests.router.metadata() {
                     // A removed group cannot be read. If its changes are needed, the log of the group that
                     // took its slots reveals that.
                     start.retain(|group| metadata.groups.contains_key(&group));

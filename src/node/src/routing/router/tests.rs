@@ -6,6 +6,8 @@ use quorate_group::ProposeError;
 use quorate_util::outcome::Outcome;
 
 use super::*;
+use crate::deadline::millis_until;
+use crate::routing::proposal::declined;
 
 fn error_of(error: ProposeError, deadline: Instant) -> Error {
     match declined(7, 0, deadline, error) {

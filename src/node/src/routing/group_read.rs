@@ -1,0 +1,190 @@
+//! Reads in one group, from the local replica if it can serve them, and otherwise at another node.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_base::limits::HEAVY_STRING_BYTES;
+use quorate_base::{GroupId, NodeId, blocking};
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::{Error, Result};
+use quorate_common::trace;
+use quorate_common::trace::TARGET;
+use quorate_group::{Group, LeadershipProof, ReadIndexError};
+use quorate_net::transport::CallError;
+use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
+
+use super::Router;
+use super::follower_read::ReadIndexClient;
+use super::router::{Attempt, attempt_of, queue_full, record_forwarded};
+use super::stale_read::MonotonicReads;
+use crate::deadline::{left, millis_until};
+use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
+use crate::txn::consistent_read::KnownVersions;
+
+/// Executes reads.
+pub struct Reader {
+    pub(crate) router: Arc<Router>,
+    pub(super) read_indexes: Arc<ReadIndexClient>,
+    /// The newest state of each group that local reads have returned, to keep them monotonic.
+    pub(super) monotonic: MonotonicReads,
+    pub(crate) versions: KnownVersions,
+}
+
+impl Reader {
+    pub(super) fn new(router: Arc<Router>) -> Self {
+        let read_indexes = Arc::new(ReadIndexClient::new(router.storage.transport.clone()));
+        Self {
+            router,
+            read_indexes,
+            monotonic: MonotonicReads::default(),
+            versions: KnownVersions::default(),
+        }
+    }
+
+    /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
+    /// any replica.
+    pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
+        let group = read.group;
+        trace::record(|stats| stats.group = Some(group));
+        if let Some(replica) = self.router.storage.replicas.get(group) {
+            let found = if read.consistency == Consistency::Local {
+                self.read_monotonic(&replica, &read).await
+            } else if self.router.admit_leading(&replica).is_ok() {
+                tracing::debug!(target: TARGET, group, node = self.router.id, "route");
+                let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
+                reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
+            } else if self.router.is_removed(group) {
+                None
+            } else {
+                self.read_as_follower(&replica, &read, deadline).await
+            };
+            if let Some(found) = found {
+                return Ok(found);
+            }
+        }
+        let has_timed_out = AtomicBool::new(false);
+        let attempt = |node| self.try_read(node, &read, &has_timed_out, deadline);
+        // Boxing keeps the state of the retries out of the future of every read.
+        Box::pin(self.router.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
+    }
+
+    /// Executes a local read, unless the replica is older than an earlier read through this node.
+    async fn read_monotonic(
+        &self,
+        replica: &Arc<Group>,
+        read: &GroupRead<impl ToRead>,
+    ) -> Option<GroupResponse> {
+        if self.router.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
+            return None;
+        }
+        let reached = self.monotonic.reached(read.group);
+        let found = self.read_local(replica, &read.query).await;
+        let is_admitted =
+            !found.reading.output.is_not_owner() && self.monotonic.admit(read.group, reached, &found.reading);
+        is_admitted.then_some(found)
+    }
+
+    async fn try_read(
+        &self,
+        node: NodeId,
+        read: &GroupRead<impl ToRead>,
+        has_timed_out: &AtomicBool,
+        deadline: Instant,
+    ) -> Attempt<GroupResponse> {
+        let reached = self.monotonic.reached(read.group);
+        match self.try_any_read(node, read, has_timed_out, deadline).await {
+            Attempt::Finished(Ok(found))
+                if read.consistency == Consistency::Local
+                    && !self.monotonic.admit(read.group, reached, &found.reading) =>
+            {
+                Attempt::Unavailable("its replica is older than an earlier read through this node".into())
+            }
+            other => other,
+        }
+    }
+
+    async fn try_any_read(
+        &self,
+        node: NodeId,
+        read: &GroupRead<impl ToRead>,
+        has_timed_out: &AtomicBool,
+        deadline: Instant,
+    ) -> Attempt<GroupResponse> {
+        // Reads are safe to retry, so limit each attempt instead of spending the entire deadline on one.
+        let attempt_deadline = deadline.min(Instant::now() + self.router.with_round_trips(READ_ATTEMPT_MAX));
+        tracing::debug!(target: TARGET, group = read.group, node, "route");
+        if node == self.router.id {
+            return attempt_of(self.read_from_replica(read, attempt_deadline).await);
+        }
+        let read = GroupRead { timeout_ms: millis_until(attempt_deadline), ..read.clone() };
+        let body = rpc::put_read(&read, trace::current_trace().as_deref());
+        let started = Instant::now();
+        let mut call = pin!(self.router.call_unless_failed(node, rpc::READ, body, left(deadline)));
+        let mut wait = left(attempt_deadline);
+        let response = loop {
+            if let Ok(response) = timeout(wait, &mut call).await {
+                break response;
+            }
+            // The first timeout may be a lost response. After that, a responsive leader is probably still executing a
+            // heavy read or sending a large value, which another retry would only start again.
+            let is_first_timeout = !has_timed_out.swap(true, Ordering::Relaxed);
+            let is_replaced = self.router.presumed_leader(read.group).is_some_and(|leader| leader != node);
+            if is_first_timeout || is_replaced || self.router.is_unresponsive(node) {
+                break Err(CallError::Lost("no response in time".into()));
+            }
+            wait = LEADER_CHECK_INTERVAL;
+        };
+        record_forwarded(started);
+        // Decoding a collection copies it.
+        let is_large = response.as_ref().is_ok_and(|response| response.len() > HEAVY_STRING_BYTES);
+        let decode = move || response.map(|response| rpc::forwarded(response, rpc::response));
+        // Reads have no side effects, so any failure can be retried on another node.
+        match blocking::compute_if(is_large, decode).await {
+            Ok(Ok(response)) => attempt_of(response),
+            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
+            Err(error) => Attempt::Unavailable(error.to_string()),
+        }
+    }
+
+    /// Reads from the local replica, which must be the leader unless the consistency is `local`.
+    pub(crate) async fn read_from_replica(
+        &self,
+        read: &GroupRead<impl ToRead>,
+        deadline: Instant,
+    ) -> Forwarded<GroupResponse> {
+        let Some(replica) = self.router.storage.replicas.get(read.group) else {
+            return Err(Declined::NotLeader(None));
+        };
+        if read.consistency == Consistency::Local {
+            self.router.check_log(read.group)?;
+            if !self.knows_its_slots(&replica) {
+                return Err(Declined::NotLeader(None));
+            }
+            return Ok(self.read_local(&replica, &read.query).await);
+        }
+        self.router.admit_leading(&replica)?;
+        let reading = replica.reads().read(&read.query, proof(read.consistency), deadline);
+        let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
+        let reading = confirmed(read.group, reading.instrument(span).await)?;
+        Ok(GroupResponse { reading, staleness_ms: None })
+    }
+}
+
+/// Returns how the leader must confirm its leadership for a read that it executes itself.
+fn proof(consistency: Consistency) -> LeadershipProof {
+    if consistency == Consistency::Lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
+}
+
+/// Converts the result of a leader read. If leadership could not be confirmed, the read may be retried
+/// elsewhere.
+fn confirmed<T>(group: GroupId, read: Result<T, ReadIndexError>) -> Forwarded<T> {
+    read.map_err(|error| match error {
+        ReadIndexError::NotLeader(hint) => Declined::NotLeader(hint),
+        ReadIndexError::QueueFull => Declined::Error(queue_full(group)),
+        ReadIndexError::NoQuorum(_) => Declined::NotLeader(None),
+    })
+}

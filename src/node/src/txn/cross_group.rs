@@ -1,0 +1,257 @@
+//! Executes a command whose keys are in several groups, as a user of the [`Coordinator`](super::Coordinator).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_base::key::Key;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_state::command::{Branch, Command, Condition, MoveElement, Rejection, Reply, Txn};
+use quorate_state::map::{DryRun, Entry, ValuePart};
+use tokio::time::Instant;
+
+use super::staged_writes::StagedWrites;
+use super::{Attempt, CommitOptions, GroupReplies, GroupShare, Locking, contention_timeout, not_applied};
+use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX, EXTENDED_ATTEMPTS_MAX};
+use crate::routing::Requests;
+use crate::routing::fetch::Fetched;
+use crate::routing::router::should_reroute;
+use crate::{Latches, Read, ReadOk, WriteOk};
+
+impl Requests {
+    pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
+        loop {
+            let result = match command {
+                Command::Txn(txn) if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) => {
+                    self.coordinator.commit(txn, deadline).await
+                }
+                Command::MoveElement(moved) => self.move_element(moved, deadline).await,
+                other => Box::pin(self.commit_optimistically(other, deadline)).await,
+            };
+            // A slot migration may change which execution path applies, so choose again on retry.
+            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                return result;
+            }
+            self.router.await_table().await;
+        }
+    }
+
+    /// Moves an element to a collection in another group. The source prepares the removal and returns the
+    /// element; the destination then decides.
+    async fn move_element(&self, moved: &MoveElement, deadline: Instant) -> Result<WriteOk> {
+        let (mut reached, mut latches) = (None, None::<Latches>);
+        loop {
+            let (from, to) =
+                (self.router.group_of(moved.from.slot())?, self.router.group_of(moved.to.slot())?);
+            if from == to {
+                // After a slot migration, both keys are now in the same group.
+                drop(latches);
+                return self.write_one(Command::MoveElement(moved.clone()), deadline).await;
+            }
+            let take =
+                GroupShare { commands: vec![moved.pop_command()], indexes: vec![0], ..GroupShare::default() };
+            let give = |responses: &GroupReplies| {
+                let (group, taken) = &responses[0];
+                let reply = taken.replies.first().cloned().unwrap_or(Reply::Done);
+                let Some((condition, give)) = moved.push_command(&reply) else {
+                    return Err(WriteOk { group: *group, time_ms: taken.time_ms, reply });
+                };
+                Ok(GroupShare {
+                    watched: vec![condition],
+                    commands: vec![give],
+                    indexes: vec![1],
+                    ..GroupShare::default()
+                })
+            };
+            let shares = BTreeMap::from([(from, take)]);
+            let locking = Locking {
+                in_order: from < to,
+                latch: latches.as_ref().map(|latches| latches.id),
+                pipeline: None,
+            };
+            match self
+                .coordinator
+                .attempt(shares, (to, give), Vec::new(), locking, &mut reached, deadline)
+                .await
+            {
+                Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
+                    return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
+                }
+                Attempt::Finished(result) => return result,
+                Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
+                // The groups may be out of order here, so waiting for the lock could deadlock. Latches are in order.
+                Attempt::Retry => {
+                    drop(latches.take());
+                    latches = Some(
+                        self.coordinator.latch(&[moved.from.clone(), moved.to.clone()], deadline).await?,
+                    );
+                }
+                Attempt::Moving(group) => self.router.await_move(group, deadline).await?,
+            }
+        }
+    }
+
+    async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
+        let written = Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.pop();
+        written.unwrap_or_else(|| {
+            Err(Error::not_applied(
+                ErrorKind::Internal,
+                "internal error: the write \
+                returned no result",
+            ))
+        })
+    }
+
+    fn is_in_one_group(&self, command: &Command) -> bool {
+        matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(Some(_)))
+    }
+
+    /// Commits a transaction and releases its latches. Rejects it as locked if another transaction holds one of its keys.
+    pub(crate) async fn commit_latched(
+        &self,
+        txn: &Txn,
+        latches: Latches,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) {
+            let result = self
+                .coordinator
+                .commit_as(txn, CommitOptions { latch: Some(latches.id), ..Default::default() }, deadline)
+                .await;
+            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                return result;
+            }
+        }
+        drop(latches);
+        self.write_one(Command::Txn(txn.clone()), deadline).await
+    }
+
+    /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
+    /// writes if the keys are unchanged. After a conflict, it latches the keys and retries.
+    ///
+    /// A large collection is staged first. Further rounds send what has changed meanwhile, so that the keys are latched
+    /// only for a short last round.
+    async fn commit_optimistically(&self, command: &Command, mut deadline: Instant) -> Result<WriteOk> {
+        let mut fetched = BTreeMap::new();
+        let mut staged = StagedWrites::default();
+        let mut should_latch = false;
+        let mut rounds = 0;
+        let mut extensions = 0;
+        // The latches must last for a round that is as long as the previous one.
+        let mut round_time = Duration::ZERO;
+        loop {
+            let mut latches = None;
+            if should_latch {
+                let keys: Vec<Key> = command.keys().cloned().collect();
+                latches = Some(self.coordinator.latch(&keys, deadline + 2 * round_time).await?);
+            }
+            let started_at = Instant::now();
+            let deadline_before = deadline;
+            let (mut scratch, watched) = self.load_scratch(command, &mut fetched, &mut deadline).await?;
+            let ((succeeded, mut commands), scratch_reply) = match command {
+                Command::Branch(branch) => (choose_branch(&mut scratch, branch), None),
+                other => {
+                    let reply = scratch.run(other);
+                    let share_group = |one: &Key, other: &Key| {
+                        matches!(
+                            self.router.group_of_keys([one.slot(), other.slot()].into_iter()),
+                            Ok(Some(_))
+                        )
+                    };
+                    ((true, scratch.commands_within(share_group)), Some(reply))
+                }
+            };
+            let chunks = self.writer.stage_writes(&mut staged, &mut commands, &mut deadline).await?;
+            extensions += usize::from(deadline > deadline_before);
+            if extensions > EXTENDED_ATTEMPTS_MAX {
+                return Err(contention_timeout());
+            }
+            if chunks > CATCH_UP_CHUNKS_MAX {
+                round_time = started_at.elapsed();
+                if !should_latch {
+                    rounds += 1;
+                    should_latch = rounds >= CATCH_UP_ROUNDS_MAX;
+                    continue;
+                }
+            }
+            should_latch = true;
+            let is_branch = scratch_reply.is_none();
+            let options =
+                CommitOptions { latch: latches.as_ref().map(|latches| latches.id), ..Default::default() };
+            let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
+            let result = self.coordinator.commit_as(&txn, options, deadline).await?;
+            let reply = match result.reply {
+                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked)
+                    if Instant::now() < deadline =>
+                {
+                    continue;
+                }
+                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => {
+                    return Err(contention_timeout());
+                }
+                // A staged value is missing, for example because its key has migrated to the group of the other keys.
+                Reply::Rejected(Rejection::Aborted) if Instant::now() < deadline => {
+                    staged = StagedWrites::default();
+                    continue;
+                }
+                Reply::Rejected(Rejection::Aborted) => return Err(contention_timeout()),
+                Reply::Many(replies) if is_branch => Reply::Branched { succeeded, replies },
+                Reply::Many(_) => {
+                    let by_ms = result.time_ms.wrapping_sub(scratch.time_ms()) as i64;
+                    scratch_reply.unwrap_or(Reply::Done).shifted(by_ms)
+                }
+                other => other,
+            };
+            return Ok(WriteOk { reply, ..result });
+        }
+    }
+
+    /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are unchanged.
+    /// `fetched` keeps the collections that came from other nodes.
+    async fn load_scratch(
+        &self,
+        command: &Command,
+        fetched: &mut BTreeMap<Key, Option<Fetched>>,
+        deadline: &mut Instant,
+    ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
+        let mut keys: Vec<Key> = match command {
+            Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key.clone()).collect(),
+            other => other.keys().cloned().collect(),
+        };
+        keys.sort_unstable();
+        keys.dedup();
+        let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnlessLarge);
+        let reads: Vec<Read> = keys.iter().map(read).collect();
+        let found =
+            self.reader.read_many(&reads, *deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+        let found = found.map_err(not_applied)?;
+        let ttl_policies = self.router.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
+        let mut scratch = DryRun::new(found.first().map_or(0, |found| found.time_ms), &ttl_policies);
+        scratch.record_events(self.router.metadata().is_some_and(|metadata| metadata.has_keyspace_events()));
+        let mut watched = Vec::with_capacity(keys.len());
+        for (key, mut found) in keys.into_iter().zip(found) {
+            let needs_elements =
+                !matches!(command, Command::Branch(_)) && command.overwritten_key() != Some(&key);
+            let mut unchanged = found.unchanged();
+            if let Some(&Entry { version, .. }) = found.entry.as_ref().filter(|entry| entry.is_omitted())
+                && needs_elements
+            {
+                let previous = fetched.entry(key.clone()).or_default();
+                found.entry = self.views.fetch_collection(&key, version, previous, deadline).await?;
+                // If the collection is gone, the version that was read makes the commit fail.
+                unchanged = found.entry.as_ref().map_or(unchanged, |entry| Condition::Version(entry.version));
+            }
+            watched.push((key.clone(), unchanged));
+            scratch.add(&key, found.entry, found.time_ms);
+        }
+        Ok((scratch, watched))
+    }
+}
+
+/// Evaluates a branch's conditions. Returns whether they are met, and the commands to execute.
+fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (bool, Vec<Command>) {
+    let compare = Branch { compared: branch.compared.clone(), then: Vec::new(), otherwise: Vec::new() };
+    let succeeded = matches!(scratch.run(&Command::Branch(compare)), Reply::Branched { succeeded: true, .. });
+    (succeeded, if succeeded { branch.then.clone() } else { branch.otherwise.clone() })
+}
