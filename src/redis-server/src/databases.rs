@@ -28,14 +28,15 @@ pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: Namespac
 }
 
 /// Plans a data command, and checks the destination database of `MOVE` and `COPY`, and the groups of `CACHE.ONCE`.
+#[inline(always)]
 pub(crate) fn plan(
     node: &ClusterNode,
     command: &DataCommand,
     context: &Context,
     arguments: &[Bytes],
 ) -> Result<Plan, Value> {
-    let plan = command.plan(context, arguments)?;
-    if let Plan::Write { commands, .. } = &plan {
+    let plan = command.plan(context, arguments);
+    if let Ok(Plan::Write { commands, .. }) = &plan {
         let mut first = commands.first();
         if let Some(once @ Command::Idempotent(_)) = first {
             node.check_idempotent(once)?;
@@ -50,7 +51,7 @@ pub(crate) fn plan(
             check_exists(node, destination)?;
         }
     }
-    Ok(plan)
+    plan
 }
 
 /// Returns the database that the arguments of `SELECT` name.

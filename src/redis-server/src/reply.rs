@@ -14,17 +14,20 @@ use quorate_util::outcome::Outcome;
 
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// Builds the reply to a read from its per-key results. Consumes the whole iterator, even after an error.
+/// Builds the reply to a read from its per-key results, and takes their entries.
 pub(crate) fn read_reply(
     context: &Context,
-    results: impl ExactSizeIterator<Item = Result<ReadOk>>,
+    results: &mut [Result<ReadOk>],
     builder: ReadReplyBuilder,
 ) -> Value {
-    let (found, failed) = partition(results, |ok| ReadResult { entry: ok.entry, time_ms: ok.time_ms });
-    match failed.first() {
-        None => builder.build(context, found),
-        Some(error) => errors::to_reply(error),
+    let mut found = Few::with_capacity(results.len());
+    for result in results {
+        match result {
+            Ok(ok) => found.push(ReadResult { entry: ok.entry.take(), time_ms: ok.time_ms }),
+            Err(error) => return errors::to_reply(error),
+        }
     }
+    builder.build(context, found)
 }
 
 /// Builds the reply to a write from its per-command results. If one failed and any may have been applied, the
@@ -34,26 +37,17 @@ pub(crate) fn write_reply(
     results: impl ExactSizeIterator<Item = Result<WriteOk>>,
     builder: WriteReplyBuilder,
 ) -> Value {
-    let (applied, failed) = partition(results, |ok| Applied { reply: ok.reply, time_ms: ok.time_ms });
+    let (mut applied, mut failed) = (Few::with_capacity(results.len()), Vec::new());
+    for result in results {
+        match result {
+            Ok(ok) => applied.push(Applied { reply: ok.reply, time_ms: ok.time_ms }),
+            Err(error) => failed.push(error),
+        }
+    }
     let Some(error) = failed.first() else { return builder.build(context, applied) };
     let none_applied = failed.iter().all(|error| error.outcome == Some(Outcome::NotApplied));
     let outcome = if none_applied && applied.is_empty() { Outcome::NotApplied } else { Outcome::Unknown };
     errors::to_reply(&Error { outcome: Some(outcome), ..error.clone() })
-}
-
-fn partition<P, T>(
-    results: impl ExactSizeIterator<Item = Result<P>>,
-    convert: impl Fn(P) -> T,
-) -> (Few<T>, Vec<Error>) {
-    let mut done = Few::with_capacity(results.len());
-    let mut failed = Vec::new();
-    for result in results {
-        match result {
-            Ok(ok) => done.push(convert(ok)),
-            Err(error) => failed.push(error),
-        }
-    }
-    (done, failed)
 }
 
 /// Returns Redis's error for an unknown command (`rejectCommandFormat` in `server.c`).

@@ -10,7 +10,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::lookup::{PREFETCH_BATCH, PREFETCH_MIN};
+use super::lookup::{PREFETCH_BATCH, PREFETCH_MAP_BYTES_MIN, PREFETCH_MIN};
 use super::{Entry, FoundInPlace, FoundRecord, KeyLocation, Lookup, Position, TtlMap, ValuePart};
 use crate::collection::{CollectionCall, CollectionReply, Selection};
 use crate::command::Content;
@@ -111,14 +111,14 @@ impl TtlMap {
     }
 
     /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if they are too few
-    /// for that to pay off.
+    /// or the map is too small for that to pay off.
     pub(super) fn locate<'k>(
         &self,
         keys: impl ExactSizeIterator<Item = Option<&'k Key>>,
         locations: &mut Vec<Option<KeyLocation<'k>>>,
     ) {
         locations.clear();
-        if keys.len() >= PREFETCH_MIN {
+        if keys.len() >= PREFETCH_MIN && self.keyspace.slots().bytes() >= PREFETCH_MAP_BYTES_MIN {
             locations.extend(keys.map(|key| key.map(KeyLocation::of)));
             self.keyspace.slots().prefetch(locations);
         }

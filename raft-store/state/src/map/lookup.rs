@@ -91,6 +91,8 @@ impl<'a> KeyView<'a> {
 /// small enough that everything is still cached when the last command is applied.
 pub(super) const PREFETCH_BATCH: usize = 32;
 pub(super) const PREFETCH_MIN: usize = 4;
+/// A smaller map stays in the CPU's caches.
+pub(super) const PREFETCH_MAP_BYTES_MIN: u64 = if cfg!(test) { 64 } else { 4 << 20 };
 
 impl Slots {
     /// Prefetches the lookups at up to [`PREFETCH_BATCH`] locations.

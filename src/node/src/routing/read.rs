@@ -2,6 +2,7 @@
 //! order.
 
 use std::convert::identity;
+use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -11,6 +12,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Lookup};
 use tokio::time::Instant;
 
@@ -191,21 +193,23 @@ fn take_result(
         let detail = "internal error: unexpected response to a read";
         return Some(Err(Error::of_read(ErrorKind::Internal, detail).group(group)));
     };
-    let entry = match found.get_mut(at).map(|found| std::mem::replace(found, Lookup::Miss)) {
-        Some(Lookup::Hit(entry)) => match entry.decompressed() {
-            Ok(entry) => Some(entry),
-            Err(error) => {
-                return Some(Err(Error::of_read(ErrorKind::Internal, error.to_string()).group(group)));
+    // Without a lookup, the response was truncated before this key.
+    let lookup = found.get_mut(at)?;
+    match lookup {
+        Lookup::Hit(entry) if matches!(entry.content, Content::Compressed(_)) => {
+            match entry.clone().decompressed() {
+                Ok(plain) => *entry = plain,
+                Err(error) => {
+                    return Some(Err(Error::of_read(ErrorKind::Internal, error.to_string()).group(group)));
+                }
             }
-        },
-        Some(Lookup::Miss) => None,
-        Some(Lookup::NotOwner) => return moving(group, deadline).map(|error| Err(error.without_outcome())),
-        // The response was truncated before this key.
-        None => return None,
-    };
+        }
+        Lookup::NotOwner => return moving(group, deadline).map(|error| Err(error.without_outcome())),
+        Lookup::Hit(_) | Lookup::Miss => {}
+    }
     Some(Ok(ReadOk {
         group,
-        entry,
+        entry: if let Lookup::Hit(entry) = replace(lookup, Lookup::Miss) { Some(entry) } else { None },
         version: response.reading.version,
         last_cross_group_commit: response.reading.last_txn_version,
         time_ms: response.reading.time_ms,

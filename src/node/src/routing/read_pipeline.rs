@@ -43,12 +43,16 @@ impl Reader {
                 break;
             }
             let next = self.next_round(&reads[results.len()..]);
-            let starts = self.starts_of(next);
+            // The reads of one group are in order anyway, unless they are retried.
+            let has_one_group =
+                self.router.metadata.with(|metadata| metadata.groups.len() == 1) == Some(true);
+            let starts = if has_one_group { Vec::new() } else { self.starts_of(next) };
             let mut found = self.read_at_least(next, required, deadline).await;
             self.versions.learn(&found);
             let is_cut = found.len() < next.len();
-            let count =
-                count_in_order(&found, |at, found| self.is_unchanged(&starts[at], &next[at].key, found));
+            let count = count_in_order(&found, |at, found| {
+                starts.get(at).is_some_and(|start| self.is_unchanged(start, &next[at].key, found))
+            });
             if results.is_empty() && count == reads.len() {
                 return found;
             }

@@ -258,8 +258,8 @@ impl Executor<'_> {
                 PreparedCommand::Wait(WaitPlan::Fill(fill)) if run.writes.is_empty() => {
                     run.is_read_only = true;
                     let read = self.read(fill.key.clone(), ValuePart::Full);
-                    run.fills.insert(run.steps.len(), fill);
-                    run.push_read(row, [read].into_iter(), waiting::hit_reply());
+                    run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
+                    run.reads.push(read);
                 }
                 PreparedCommand::Write(..) if run.is_read_only => break,
                 PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
@@ -343,7 +343,7 @@ impl Executor<'_> {
         } else if !run.reads.is_empty() {
             found = self.read_keys(&run.reads, run.first_command_reads()).await;
         }
-        let (mut found, mut written) = (found.into_iter(), written.into_iter());
+        let (mut next_read, mut written) = (0, written.into_iter());
         // Covers the reads whose size cannot be estimated.
         let watches_reads = has_writes || self.session.has_large_reads;
         let mut largest_read = 0;
@@ -363,43 +363,33 @@ impl Executor<'_> {
                     self.session.write_reply(&Value::Simple("QUEUED"), out);
                     continue;
                 }
-                Step::Read(_, shape) if has_writes => {
+                Step::Read(_, shape, _) if has_writes => {
                     self.logged_read_reply(next_result(&mut written), shape)
                 }
-                Step::Read(count, shape) => {
+                Step::Read(count, shape, fill) => {
+                    let own = next_read..next_read + count;
+                    next_read = own.end;
                     // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
-                    let results = found.as_slice().get(..count);
-                    let Some(results) = results.filter(|results| is_snapshot || !may_be_torn(results)) else {
+                    let Some(results) =
+                        found.get_mut(own.clone()).filter(|results| is_snapshot || !may_be_torn(results))
+                    else {
                         self.resume_after(completed);
                         return completed;
                     };
-                    if let (Some(fill), [Ok(first)]) = (run.fills.remove(&completed), results)
-                        && !first.is_fresh(fill.refresh)
-                    {
-                        let filled = waiting::run(self.node, WaitPlan::Fill(fill), Some(first.clone()));
-                        // The later reads are repeated, because they must not return older values than this one.
-                        drop(found);
-                        let reply = Box::pin(filled).await.unwrap_or_else(Value::from);
-                        self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
-                        self.send_reply(reply, true, out).await;
+                    let fill =
+                        fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
+                    if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
+                        // The later reads are repeated. Their results must neither wait for a slow client, nor be older
+                        // than a value for which this command waits.
+                        let results = found.drain(own).collect();
                         if completed + 1 < commands {
-                            self.resume_after(completed);
-                        }
-                        return completed + 1;
-                    }
-                    if BuildCost::of_results(results) != BuildCost::Light {
-                        let results: Vec<_> = found.by_ref().take(count).collect();
-                        // The later reads are repeated, so that their results do not wait for a slow client.
-                        if !found.as_slice().is_empty() {
                             blocking::free(found);
-                        }
-                        Box::pin(self.send_heavy_read(row, results, shape, out)).await;
-                        if completed + 1 < commands {
                             self.resume_after(completed);
                         }
+                        Box::pin(self.send_slow_read(row, results, shape, fill, out)).await;
                         return completed + 1;
                     }
-                    read_reply(&self.context, found.by_ref().take(count), shape)
+                    read_reply(&self.context, results, shape)
                 }
                 Step::Exec(_, exec) => {
                     exec.reply(self.shared, &self.context, next_result(&mut written), elapsed)

@@ -4,8 +4,6 @@
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
 //! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
 
-use std::collections::BTreeMap;
-
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
@@ -27,8 +25,9 @@ pub(super) enum Step {
     Ready(Value),
     Rejected(Value),
     Queued,
-    /// The command consumes this many of the run's read results or, if the run has writes, one write result.
-    Read(usize, ReadReplyBuilder),
+    /// The command consumes this many of the run's read results or, if the run has writes, one write result. With a
+    /// plan, it acquires a fill lease if it misses.
+    Read(usize, ReadReplyBuilder, Option<Box<FillPlan>>),
     /// The command consumes this many of the run's write results.
     Write(usize, WriteReplyBuilder),
     /// An `EXEC`, with the index of its `MULTI` among the steps. It consumes one write result.
@@ -42,8 +41,6 @@ pub(super) struct CommandRun {
     pub(super) steps: Few<(Option<usize>, Step)>,
     /// Empty if the run has writes.
     pub(super) reads: Few<Read>,
-    /// The reads that acquire a fill lease if they miss, by the index of their step.
-    pub(super) fills: BTreeMap<usize, FillPlan>,
     /// The writes, logged reads and transactions, in pipeline order.
     pub(super) writes: Few<Command>,
     /// Whether any client reply may depend on a write's result, such as the previous value or the version.
@@ -130,7 +127,7 @@ impl CommandRun {
         reads: impl ExactSizeIterator<Item = Read>,
         builder: ReadReplyBuilder,
     ) {
-        self.push_step(row, Step::Read(reads.len(), builder));
+        self.push_step(row, Step::Read(reads.len(), builder, None));
         if self.writes.is_empty() {
             let capacity = self.capacity.max(reads.len());
             reads.for_each(|read| add(&mut self.reads, read, capacity));
@@ -145,7 +142,7 @@ impl CommandRun {
         if !self.reads.is_empty() {
             let mut reads = std::mem::take(&mut self.reads).into_iter();
             for (_, step) in &self.steps {
-                if let Step::Read(count, _) = step {
+                if let Step::Read(count, ..) = step {
                     add(&mut self.writes, logged_read(reads.by_ref().take(*count)), self.capacity);
                 }
             }
@@ -184,7 +181,8 @@ impl CommandRun {
 
     /// Returns the number of keys that the first command which reads has.
     pub(super) fn first_command_reads(&self) -> usize {
-        let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
+        let count =
+            |(_, step): &(_, Step)| if let Step::Read(count, ..) = step { Some(*count) } else { None };
         self.steps.iter().find_map(count).unwrap_or(0)
     }
 

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_commands::errors;
-use quorate_commands::plan::ReadReplyBuilder;
+use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_common::error::Result;
 use quorate_node::ReadOk;
@@ -12,30 +12,31 @@ use super::Executor;
 use crate::large_reply::{BuildCost, LargeReply};
 use crate::reply::read_reply;
 use crate::session::ReplyMode;
+use crate::waiting;
 
 impl Executor<'_> {
     /// Builds the reply to a read, off the event loop if that takes long. That stops if the client has gone.
     pub(super) async fn build_read_reply(
         &self,
-        results: Vec<Result<ReadOk>>,
+        mut results: Vec<Result<ReadOk>>,
         builder: ReadReplyBuilder,
     ) -> Value {
         let (context, cost) = (self.context, BuildCost::of_results(&results));
-        cost.build(self.shared, self.session, move || read_reply(&context, results.into_iter(), builder))
-            .await
+        cost.build(self.shared, self.session, move || read_reply(&context, &mut results, builder)).await
     }
 
-    /// Writes the reply to a heavy read of the command in `row`. No later reply may be written if this leaves a
+    /// Writes the reply to a read that is heavy, or that has missed and needs a `fill`. No later reply may be written if this leaves a
     /// `large_reply` in the session.
-    pub(super) async fn send_heavy_read(
+    pub(super) async fn send_slow_read(
         &mut self,
         row: Option<usize>,
         results: Vec<Result<ReadOk>>,
         builder: ReadReplyBuilder,
+        fill: Option<Box<FillPlan>>,
         out: &mut BytesMut,
     ) {
         let range = match &results[..] {
-            [Ok(found)] => self.node.range_reader(found),
+            [Ok(found)] if fill.is_none() => self.node.range_reader(found),
             _ => Ok(None),
         };
         let reply = match range {
@@ -45,6 +46,10 @@ impl Executor<'_> {
                 self.shared.metrics.record_call(row, &Value::OK, self.started_at.elapsed());
                 let reply = LargeReply::of_range(range, self.session);
                 return self.send_large(reply, true, out).await;
+            }
+            Ok(None) if let Some(fill) = fill => {
+                let first = results.into_iter().flatten().next();
+                waiting::run(self.node, WaitPlan::Fill(*fill), first).await.unwrap_or_else(Value::from)
             }
             Ok(None) => self.build_read_reply(results, builder).await,
             Err(error) => errors::to_reply(&error),

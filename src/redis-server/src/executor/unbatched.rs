@@ -149,8 +149,8 @@ impl Executor<'_> {
         for (key, id) in dollar_id_positions(&frame) {
             let Plan::Read { keys, part, builder } = last_id(&self.context, &frame[key])? else { continue };
             let reads = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-            let found = self.node.read_many(reads, self.deadline()).await;
-            match read_reply(&self.context, found.into_iter(), builder) {
+            let mut found = self.node.read_many(reads, self.deadline()).await;
+            match read_reply(&self.context, &mut found, builder) {
                 Value::Bulk(last) => frame[id] = last,
                 error => return Err(error),
             }
