@@ -65,6 +65,17 @@ impl AdminClient {
         serde_json::from_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
     }
 
+    /// Sends a request to several nodes at once. Returns the responses of those that succeed in time.
+    pub(crate) async fn call_nodes<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &AdminRequest,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, T> {
+        let responses = join_all(nodes.iter().map(|&node| self.call_node(node, request, timeout))).await;
+        nodes.into_iter().zip(responses).filter_map(|(node, response)| Some((node, response.ok()?))).collect()
+    }
+
     /// Sends an admin request to a group's leader, following leader hints until it gets a response or the
     /// deadline passes.
     pub(crate) async fn call_leader<T: DeserializeOwned>(
@@ -132,11 +143,9 @@ impl AdminClient {
     pub(crate) async fn nodes_with_free_space(&self) -> BTreeSet<NodeId> {
         let Some(metadata) = self.requests.router.metadata() else { return BTreeSet::new() };
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
-        let requests = others.map(async |node| {
-            let view: Result<NodeView> = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await;
-            view.is_ok_and(|view| view.disk_full.is_none() && view.state == "active").then_some(node)
-        });
-        join_all(requests).await.into_iter().flatten().collect()
+        let views = self.call_nodes::<NodeView>(others.collect(), &AdminRequest::Node, VIEW_TIMEOUT).await;
+        let has_free_space = |view: &NodeView| view.disk_full.is_none() && view.state == "active";
+        views.into_iter().filter_map(|(node, view)| has_free_space(&view).then_some(node)).collect()
     }
 
     /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
@@ -144,10 +153,7 @@ impl AdminClient {
         &self,
         nodes: impl Iterator<Item = &NodeId>,
     ) -> BTreeMap<NodeId, Vec<LedGroup>> {
-        let requests = nodes
-            .map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
-        let responses = join_all(requests).await.into_iter();
-        responses.filter_map(|(node, led)| Some((node, led?))).collect()
+        self.call_nodes(nodes.copied().collect(), &AdminRequest::Led, LEADERS_INTERVAL).await
     }
 }
 

@@ -4,7 +4,6 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_common::trace::SlowRequest;
@@ -137,21 +136,10 @@ impl ClusterNode {
     pub async fn cluster_slow_log(&self) -> Result<(Vec<SlowRequest>, Vec<NodeId>)> {
         let metadata = self.control.requests.router.require_metadata()?;
         let admin = &self.control.admin;
-        let request = AdminRequest::SlowLog;
         let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
-        let mut calls = Vec::with_capacity(nodes.len());
-        for &node in &nodes {
-            calls.push(admin.call_node::<Vec<SlowRequest>>(node, &request, SLOW_LOG_TIMEOUT));
-        }
-        let responses = join_all(calls).await;
-        let mut requests = Vec::new();
-        let mut unreachable = Vec::new();
-        for (node, response) in nodes.into_iter().zip(responses) {
-            match response {
-                Ok(of_node) => requests.extend(of_node),
-                Err(_) => unreachable.push(node),
-            }
-        }
+        let logs = admin.call_nodes::<Vec<_>>(nodes.clone(), &AdminRequest::SlowLog, SLOW_LOG_TIMEOUT).await;
+        let unreachable = nodes.into_iter().filter(|node| !logs.contains_key(node)).collect();
+        let mut requests: Vec<SlowRequest> = logs.into_values().flatten().collect();
         requests.sort_by_key(|request| std::cmp::Reverse(request.entry.at_ms));
         Ok((requests, unreachable))
     }

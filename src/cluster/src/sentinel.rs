@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::error::Result;
@@ -267,15 +266,7 @@ impl Sentinel {
     /// Returns the states of the nodes that respond in time.
     async fn query_states(&self, mut nodes: Vec<NodeId>) -> Vec<(NodeId, SentinelState)> {
         nodes.retain(|&node| !self.requests.router.is_unresponsive(node));
-        let mut queries = Vec::with_capacity(nodes.len());
-        for node in nodes {
-            queries.push(async move {
-                let state: Result<SentinelState> =
-                    self.admin.call_node(node, &AdminRequest::Sentinel, VIEW_TIMEOUT).await;
-                state.ok().map(|state| (node, state))
-            });
-        }
-        join_all(queries).await.into_iter().flatten().collect()
+        self.admin.call_nodes(nodes, &AdminRequest::Sentinel, VIEW_TIMEOUT).await.into_iter().collect()
     }
 
     pub(crate) fn own_state(&self) -> SentinelState {

@@ -22,7 +22,7 @@ use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, NodeId, task};
+use quorate_base::{GroupId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{LeadershipProof, ReadIndexError, wire};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
@@ -198,10 +198,8 @@ impl Backups {
     /// running them.
     async fn pause_txns(&self, pause: Duration) {
         let request = AdminRequest::PauseTxns { ms: pause.as_millis() as u64 };
-        let nodes: Vec<NodeId> =
-            self.metadata.get().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
-        let requests = nodes.into_iter().map(|node| self.admin.call_node::<()>(node, &request, pause));
-        drop(join_all(requests).await);
+        let nodes = self.metadata.get().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
+        self.admin.call_nodes::<()>(nodes, &request, pause).await;
     }
 
     async fn try_checkpoint(

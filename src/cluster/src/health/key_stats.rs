@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::api_types::{KeyReport, ReportedKey};
@@ -51,15 +50,12 @@ impl KeyReports {
     /// Returns the `limit` keys with the most recent reads and writes.
     pub async fn hot_keys(&self, limit: usize) -> Result<KeyReport> {
         let metadata = self.requests.router.require_metadata()?;
-        let request = AdminRequest::HotKeys;
-        let mut calls = Vec::new();
-        for &node in metadata.nodes.keys() {
-            calls.push(self.admin.call_node::<Vec<HotKey>>(node, &request, HOT_KEYS_TIMEOUT));
-        }
-        let responses = join_all(calls).await;
-        let complete = responses.iter().all(|response| response.is_ok());
+        let nodes = metadata.nodes.keys().copied().collect();
+        let responses =
+            self.admin.call_nodes::<Vec<HotKey>>(nodes, &AdminRequest::HotKeys, HOT_KEYS_TIMEOUT).await;
+        let complete = responses.len() == metadata.nodes.len();
         let mut sums: BTreeMap<u64, (KeyAccesses, ReportedKey)> = BTreeMap::new();
-        for (position, accesses, key) in responses.into_iter().flatten().flatten() {
+        for (position, accesses, key) in responses.into_values().flatten() {
             sums.entry(position)
                 .and_modify(|(sum, _)| *sum = sum.merged(accesses))
                 .or_insert((accesses, key));
@@ -119,13 +115,10 @@ impl KeyReports {
         let metadata = self.requests.router.require_metadata()?;
         let group = self.requests.router.group_of(key.slot())?;
         let request = AdminRequest::KeyAccesses { position: Position::of(key) };
-        let mut calls = Vec::new();
-        for &node in metadata.groups.get(&group).into_iter().flatten() {
-            if node == self.storage.id || !self.requests.router.is_unresponsive(node) {
-                calls.push(self.admin.call_node::<Option<KeyAccesses>>(node, &request, VIEW_TIMEOUT));
-            }
-        }
-        Ok(join_all(calls).await.into_iter().flatten().flatten().reduce(KeyAccesses::merged))
+        let mut nodes: Vec<_> = metadata.groups.get(&group).into_iter().flatten().copied().collect();
+        nodes.retain(|&node| node == self.storage.id || !self.requests.router.is_unresponsive(node));
+        let responses = self.admin.call_nodes::<Option<KeyAccesses>>(nodes, &request, VIEW_TIMEOUT).await;
+        Ok(responses.into_values().flatten().reduce(KeyAccesses::merged))
     }
 
     pub(crate) fn own_accesses(&self, position: Position) -> Option<KeyAccesses> {

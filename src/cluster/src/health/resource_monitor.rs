@@ -39,15 +39,12 @@ impl NodeMonitor {
             let led = self.storage.data_groups().filter(|group| group.leads());
             let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.status().voters()).collect();
             voters.remove(&self.storage.id);
-            let requests = voters.into_iter().map(async |node| {
-                let view: Result<NodeView> =
-                    self.admin.call_node(node, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
-                view.ok()
-            });
-            let seen: Vec<NodeView> = join_all(requests).await.into_iter().flatten().collect();
-            let full = seen.iter().filter(|view| view.disk_full.is_some()).map(|view| view.id);
+            let voters = voters.into_iter().collect();
+            let seen =
+                self.admin.call_nodes::<NodeView>(voters, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
+            let full = seen.values().filter(|view| view.disk_full.is_some()).map(|view| view.id);
             self.requests.writer.admission.full_peers.learn(full.collect());
-            let known = seen.iter().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
+            let known = seen.values().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
             self.requests.writer.admission.memory_max.lock().extend(known);
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;
         }
