@@ -77,30 +77,14 @@ impl ControlPlane {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
-            let membership = Arc::new(Membership::new(
-                storage.clone(),
-                metadata.clone(),
-                admin.clone(),
-                operations.clone(),
-            ));
-            let bootstrap = Arc::new(Bootstrap::new(
-                storage.clone(),
-                metadata.clone(),
-                me.clone(),
-                reconcile_soon.clone(),
-                tasks.clone(),
-            ));
+            let membership = Arc::new(Membership::new(&node, admin.clone(), operations.clone()));
+            let bootstrap =
+                Arc::new(Bootstrap::new(&node, me.clone(), reconcile_soon.clone(), tasks.clone()));
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
             let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
-            let migration = Arc::new(Migration::new(
-                storage.clone(),
-                requests.clone(),
-                metadata.clone(),
-                admin.clone(),
-                operations.clone(),
-                membership.clone(),
-            ));
+            let migration =
+                Arc::new(Migration::new(&node, admin.clone(), operations.clone(), membership.clone()));
             let rebalancer = Arc::new(Rebalancer::new(
                 storage.clone(),
                 metadata.clone(),
@@ -131,12 +115,7 @@ impl ControlPlane {
                 loads: loads.clone(),
             });
             let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
-            let history = Arc::new(MetricsHistory::new(
-                storage.clone(),
-                requests.clone(),
-                admin.clone(),
-                loads.clone(),
-            ));
+            let history = Arc::new(MetricsHistory::new(&node, admin.clone(), loads.clone()));
             let key_reports =
                 KeyReports { storage: storage.clone(), requests: requests.clone(), admin: admin.clone() };
             let quotas = Arc::new(Quotas {
@@ -156,21 +135,8 @@ impl ControlPlane {
                 me: me.clone(),
                 security: node.security().clone(),
             });
-            let sentinel = Arc::new(Sentinel::new(
-                storage.clone(),
-                requests.clone(),
-                metadata.clone(),
-                admin.clone(),
-                status.clone(),
-            ));
-            let backups = Arc::new(Backups::new(
-                storage.clone(),
-                requests.clone(),
-                metadata.clone(),
-                node.functions().clone(),
-                admin.clone(),
-                operations.clone(),
-            ));
+            let sentinel = Arc::new(Sentinel::new(&node, admin.clone(), status.clone()));
+            let backups = Arc::new(Backups::new(&node, admin.clone(), operations.clone()));
             Self {
                 node,
                 tasks,

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::error::Result;
 use quorate_net::transport::PeerState;
-use quorate_node::RespBridge;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::routing::Requests;
 use quorate_node::storage::Storage;
+use quorate_node::{Node, RespBridge};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -75,17 +75,11 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
-        admin: Arc<AdminClient>,
-        status: Arc<Status>,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, status: Arc<Status>) -> Self {
         Self {
-            storage,
-            requests,
-            metadata,
+            storage: node.storage().clone(),
+            requests: node.requests().clone(),
+            metadata: node.metadata_store().clone(),
             admin,
             status,
             has_resigned: AtomicBool::new(false),

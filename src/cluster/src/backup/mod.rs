@@ -25,6 +25,7 @@ use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{LeadershipProof, ReadIndexError, wire};
+use quorate_node::Node;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
 use quorate_node::meta_group::functions::Functions;
 use quorate_node::meta_group::store::MetadataStore;
@@ -107,15 +108,15 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
-        functions: Arc<Functions>,
-        admin: Arc<AdminClient>,
-        operations: Arc<Operations>,
-    ) -> Self {
-        Self { storage, requests, metadata, functions, admin, operations }
+    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, operations: Arc<Operations>) -> Self {
+        Self {
+            storage: node.storage().clone(),
+            requests: node.requests().clone(),
+            metadata: node.metadata_store().clone(),
+            functions: node.functions().clone(),
+            admin,
+            operations,
+        }
     }
 
     /// Starts a backup, which is incremental if `since` is the header of a full backup.

@@ -13,6 +13,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{HistoryView, PeriodView};
 use quorate_common::error::Result;
 use quorate_common::metrics::REQUEST_BUCKETS_US;
+use quorate_node::Node;
 use quorate_node::routing::Requests;
 use quorate_node::storage::Storage;
 use quorate_util::clock::wall_ms;
@@ -47,13 +48,14 @@ pub struct MetricsHistory {
 }
 
 impl MetricsHistory {
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        admin: Arc<AdminClient>,
-        loads: Arc<GroupLoads>,
-    ) -> Self {
-        Self { storage, requests, admin, loads, periods: Mutex::default() }
+    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, loads: Arc<GroupLoads>) -> Self {
+        Self {
+            storage: node.storage().clone(),
+            requests: node.requests().clone(),
+            admin,
+            loads,
+            periods: Mutex::default(),
+        }
     }
 
     pub(crate) async fn run(self: Arc<Self>) {

@@ -26,8 +26,8 @@ use quorate_node::errors::conflict;
 use quorate_node::limits::META_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
-use quorate_node::rpc;
 use quorate_node::storage::{ClusterMembership, NodeIdentity, Storage};
+use quorate_node::{Node, rpc};
 use quorate_state::command::Condition;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -58,15 +58,14 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     pub(crate) fn new(
-        storage: Arc<Storage>,
-        metadata: Arc<MetadataStore>,
+        node: &Node,
         me: NodeSpec,
         reconcile_soon: Arc<Notify>,
         tasks: Arc<Mutex<Vec<AbortHandle>>>,
     ) -> Self {
         Self {
-            storage,
-            metadata,
+            storage: node.storage().clone(),
+            metadata: node.metadata_store().clone(),
             me,
             reconcile_soon,
             tasks,

@@ -21,6 +21,7 @@ use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, Operat
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group, LeadershipProof};
+use quorate_node::Node;
 use quorate_node::deadline::millis_until;
 use quorate_node::errors::conflict;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
@@ -93,13 +94,14 @@ pub struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        metadata: Arc<MetadataStore>,
-        admin: Arc<AdminClient>,
-        operations: Arc<Operations>,
-    ) -> Self {
-        Self { storage, metadata, admin, operations, changing: GroupLocks::default() }
+    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, operations: Arc<Operations>) -> Self {
+        Self {
+            storage: node.storage().clone(),
+            metadata: node.metadata_store().clone(),
+            admin,
+            operations,
+            changing: GroupLocks::default(),
+        }
     }
 
     /// Starts a membership change, which the group's leader executes in the background.

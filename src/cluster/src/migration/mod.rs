@@ -17,6 +17,7 @@ use quorate_base::slot::SLOTS;
 use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof};
+use quorate_node::Node;
 use quorate_node::errors::{conflict, partly_applied};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
@@ -49,18 +50,16 @@ pub struct Migration {
 
 impl Migration {
     pub(crate) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
+        node: &Node,
         admin: Arc<AdminClient>,
         operations: Arc<Operations>,
         membership: Arc<Membership>,
     ) -> Self {
         Self {
-            storage,
-            copier: SlotCopier::new(requests.clone()),
-            requests,
-            metadata,
+            storage: node.storage().clone(),
+            copier: SlotCopier::new(node.requests().clone()),
+            requests: node.requests().clone(),
+            metadata: node.metadata_store().clone(),
             admin,
             operations,
             membership,
