@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
 use quorate_base::{blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
@@ -126,53 +126,51 @@ impl ClusterNode {
 impl ControlPlane {
     fn run(&self) {
         let storage = &self.storage;
-        let mut tasks = self.tasks.lock();
-        let monitor = storage.transport.task_monitor();
-        let mut run = |name, task: BoxFuture<'static, ()>| {
-            tasks.push(task::spawn(monitor.essential(name, task)).abort_handle());
-        };
         let failing = storage.clone();
         let admin = self.admin.clone();
-        run(
-            "disk monitor",
-            Box::pin(async move {
-                failing.clone().watch_disk().await;
-                leave_groups(&failing, &admin).await;
-            }),
-        );
-        run("snapshots", Box::pin(storage.clone().take_snapshots()));
-        run("replica repair", Box::pin(storage.clone().repair_groups()));
-        run("transaction recovery", Box::pin(self.requests.resolver.clone().resolve_txns()));
-        run("watch notifications", Box::pin(self.node.watches().clone().dispatch_changes()));
+        self.spawn("disk monitor", async move {
+            failing.clone().watch_disk().await;
+            leave_groups(&failing, &admin).await;
+        });
+        self.spawn("snapshots", storage.clone().take_snapshots());
+        self.spawn("replica repair", storage.clone().repair_groups());
+        self.spawn("transaction recovery", self.requests.resolver.clone().resolve_txns());
+        self.spawn("watch notifications", self.node.watches().clone().dispatch_changes());
         let tokens = self.node.tokens().clone();
         let learn_tokens = move |found| tokens.learn_tokens(found);
-        run("cluster metadata", Box::pin(self.metadata.clone().follow(learn_tokens)));
-        run("replica reconciliation", Box::pin(self.reconciler.clone().run()));
-        run("rebalancing", Box::pin(self.rebalancer.clone().run()));
-        run("scheduled backups", Box::pin(self.backups.clone().run_backup_schedule()));
-        run("peer discovery", Box::pin(self.addresses.clone().run()));
-        run("leader discovery", Box::pin(self.leaders.clone().run()));
+        self.spawn("cluster metadata", self.metadata.clone().follow(learn_tokens));
+        self.spawn("replica reconciliation", self.reconciler.clone().run());
+        self.spawn("rebalancing", self.rebalancer.clone().run());
+        self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
+        self.spawn("peer discovery", self.addresses.clone().run());
+        self.spawn("leader discovery", self.leaders.clone().run());
         let (groups, transport) = (storage.clone(), storage.transport.clone());
-        run("leader progress", Box::pin(watch_leader_progress(transport, move || groups.replicas.all())));
-        run("availability", Box::pin(self.availability.clone().run()));
-        run("peer disk monitor", Box::pin(self.monitor.clone().watch_peer_disks()));
-        run("node monitor", Box::pin(self.monitor.clone().watch_local()));
-        run("metrics history", Box::pin(self.history.clone().run()));
-        run("memory limits", Box::pin(self.quotas.clone().enforce()));
-        run("tag invalidation", Box::pin(self.quotas.clone().remove_invalidated()));
-        run(
+        self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
+        self.spawn("availability", self.availability.clone().run());
+        self.spawn("peer disk monitor", self.monitor.clone().watch_peer_disks());
+        self.spawn("node monitor", self.monitor.clone().watch_local());
+        self.spawn("metrics history", self.history.clone().run());
+        self.spawn("memory limits", self.quotas.clone().enforce());
+        self.spawn("tag invalidation", self.quotas.clone().remove_invalidated());
+        self.spawn(
             "keyspace events",
-            Box::pin(publish_keyspace_events(self.requests.clone(), self.node.resp_bridge().clone())),
+            publish_keyspace_events(self.requests.clone(), self.node.resp_bridge().clone()),
         );
-        run("sentinel master", Box::pin(self.sentinel.clone().run()));
-        run(
+        self.spawn("sentinel master", self.sentinel.clone().run());
+        self.spawn(
             "sentinel events",
-            Box::pin(self.sentinel.clone().publish_switches(self.node.resp_bridge().clone())),
+            self.sentinel.clone().publish_switches(self.node.resp_bridge().clone()),
         );
-        run("cluster join", Box::pin(self.bootstrap.clone().bootstrap_or_join()));
+        self.spawn("cluster join", self.bootstrap.clone().bootstrap_or_join());
         if self.node.authenticator().is_enabled() {
-            run("token refresh", Box::pin(self.node.tokens().clone().confirm_tokens()));
+            self.spawn("token refresh", self.node.tokens().clone().confirm_tokens());
         }
+    }
+
+    /// Starts a task that is essential to the node, and is aborted when the node stops.
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.storage.transport.task_monitor().essential(name, task.boxed());
+        self.tasks.lock().push(task::spawn(task).abort_handle());
     }
 }
 
