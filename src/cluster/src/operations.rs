@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, task};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::errors::conflict;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
 use quorate_node::storage::Storage;
@@ -38,15 +39,7 @@ impl Operations {
     pub async fn get(&self, id: &str) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let found = metadata.operations.into_iter().find(|operation| operation.id == id);
-        found.ok_or_else(|| {
-            Error::of_read(
-                ErrorKind::UnknownOperation,
-                format!(
-                    "admin operation {id} not \
-            found in the cluster's history of recent operations (such as slot migrations); check the id"
-                ),
-            )
-        })
+        found.ok_or_else(|| unknown_operation(id).without_outcome())
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
@@ -118,19 +111,12 @@ impl Operations {
         self.metadata
             .update(|metadata| {
                 let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
-                let detail = || {
-                    format!(
-                        "admin operation {id} not found in the cluster's history of recent \
-                    operations (such as slot migrations); check the id"
-                    )
-                };
-                let operation =
-                    found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
+                let operation = found.ok_or_else(|| unknown_operation(id))?;
                 if operation.state != OperationState::Running
                     || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
                 {
                     let detail = "only a running slot migration can be cancelled";
-                    return Err(Error::not_applied(ErrorKind::Conflict, detail));
+                    return Err(conflict(detail));
                 }
                 operation.state = OperationState::Failed;
                 "cancelled".clone_into(&mut operation.detail);
@@ -212,4 +198,12 @@ impl Operations {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         Ok(metadata.operations)
     }
+}
+
+fn unknown_operation(id: &str) -> Error {
+    let detail = format!(
+        "admin operation {id} not found in the cluster's history of recent operations (such as slot \
+         migrations); check the id"
+    );
+    Error::not_applied(ErrorKind::UnknownOperation, detail)
 }

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_group::limits::CAUGHT_UP_LAG;
-use quorate_node::errors::nothing_written;
+use quorate_node::errors::{conflict, invalid_value, nothing_written};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
@@ -482,7 +482,7 @@ impl Rebalancer {
             }
             if drained && !metadata.rebalances {
                 let detail = "rebalancing is paused; run `quorate rebalance resume` first";
-                return Err(Error::not_applied(ErrorKind::Conflict, detail));
+                return Err(conflict(detail));
             }
             let left = metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
             let needed = metadata.replication_factor.min(metadata.nodes.len());
@@ -491,7 +491,7 @@ impl Rebalancer {
                     "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
                      another node first, lower the replication factor, or take this one out of the cluster with `quorate node remove`"
                 );
-                return Err(Error::not_applied(ErrorKind::Conflict, detail));
+                return Err(conflict(detail));
             }
             // Otherwise a drain for maintenance would remove the node as soon as it stops.
             let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
@@ -548,15 +548,11 @@ fn set_replication_factor(metadata: &mut ClusterMetadata, factor: usize) -> Resu
             return Ok(());
         }
     };
-    Err(Error::not_applied(
-        ErrorKind::InvalidValue,
-        format!("invalid replication factor {factor}: {problem}"),
-    ))
+    Err(invalid_value(format!("invalid replication factor {factor}: {problem}")))
 }
 
 fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
-    let detail = format!("the rebalancer would undo {change}: {reason}. {remedies}");
-    Error::not_applied(ErrorKind::Conflict, detail)
+    conflict(format!("the rebalancer would undo {change}: {reason}. {remedies}"))
 }
 
 /// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`].
@@ -626,6 +622,8 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_common::error::ErrorKind;
+
     use super::*;
     use quorate_node::metadata::new_operation;
     use quorate_node::metadata::testing::bootstrap;

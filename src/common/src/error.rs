@@ -1,5 +1,7 @@
 //! The common error of the server's inner layers: what went wrong, and whether a write was applied.
 
+use std::fmt::Display;
+
 use quorate_base::{GroupId, NodeId};
 pub use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
@@ -115,6 +117,11 @@ impl Error {
     /// Returns an error without an outcome, for a request that is not a write.
     pub fn of_read(kind: ErrorKind, detail: impl Into<String>) -> Self {
         Self::new(kind, detail, None)
+    }
+
+    /// Creates the error for a state that only a bug can cause. The outcome is `unknown`.
+    pub fn internal(what: impl Display) -> Self {
+        Self::unknown(ErrorKind::Internal, format!("internal error: {what}"))
     }
 
     /// Adds the group to the error.

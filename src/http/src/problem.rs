@@ -19,10 +19,6 @@ pub(crate) fn bad_request(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
-pub(crate) fn invalid_value(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::InvalidValue, detail)
-}
-
 /// An error response (RFC 9457 problem details).
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]

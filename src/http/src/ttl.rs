@@ -12,7 +12,8 @@
 use axum::http::{HeaderMap, header};
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_common::config::units::{ParseErrorKind, strict_duration};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
+use quorate_node::errors::invalid_value;
 use quorate_state::command::Expiry;
 use serde_json::value::RawValue;
 
@@ -69,13 +70,15 @@ fn age_ms(age: &str) -> Option<u64> {
 fn checked(ms: Option<u64>) -> Result<u64> {
     ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| {
         let detail = format!("the TTL must be an integer between 1 and {TTL_MS_MAX} milliseconds");
-        Error::not_applied(ErrorKind::InvalidValue, detail)
+        invalid_value(detail)
     })
 }
 
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderValue;
+
+    use quorate_common::error::ErrorKind;
 
     use super::*;
 

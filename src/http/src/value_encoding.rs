@@ -21,6 +21,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quorate_common::api_types::{ContentTypeError, content_of};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::errors::invalid_value;
 use quorate_state::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -39,8 +40,9 @@ pub(crate) struct HttpValue {
 impl HttpValue {
     pub(crate) fn from_json(raw: &RawValue) -> Result<Self> {
         if raw.get().starts_with('"') {
-            let text: String = serde_json::from_str(raw.get())
-                .map_err(|error| invalid(format!("the value is not a valid Unicode JSON string: {error}")))?;
+            let text: String = serde_json::from_str(raw.get()).map_err(|error| {
+                invalid_value(format!("the value is not a valid Unicode JSON string: {error}"))
+            })?;
             return Ok(Self { bytes: text.into(), content: Content::Text });
         }
         Ok(Self { bytes: compact(raw.get()).into(), content: Content::Json })
@@ -48,7 +50,7 @@ impl HttpValue {
 
     /// Converts a value given in base64 (the standard alphabet, padded).
     pub(crate) fn from_base64(text: &str) -> Result<Self> {
-        let bytes = BASE64.decode(text).map_err(|error| invalid(format!("bad base64: {error}")))?;
+        let bytes = BASE64.decode(text).map_err(|error| invalid_value(format!("bad base64: {error}")))?;
         Ok(Self { bytes: bytes.into(), content: Content::Octets })
     }
 
@@ -57,7 +59,7 @@ impl HttpValue {
         let content = content_of(content_type.map(HeaderValue::as_bytes), &bytes);
         let content = content.map_err(|error| match error {
             ContentTypeError::Type => Error::not_applied(ErrorKind::MediaType, error.to_string()),
-            ContentTypeError::Json(_) => invalid(error.to_string()),
+            ContentTypeError::Json(_) => invalid_value(error.to_string()),
         })?;
         Ok(Self { bytes, content })
     }
@@ -65,10 +67,10 @@ impl HttpValue {
     /// Applies the `content_type` field of a JSON request. The bytes stay as they are.
     pub(crate) fn with_content_type(self, content_type: &str) -> Result<Self> {
         if self.content == Content::Json {
-            return Err(invalid("content_type requires a string value or value_b64".into()));
+            return Err(invalid_value("content_type requires a string value or value_b64"));
         }
         let content = content_of(Some(content_type.as_bytes()), &self.bytes)
-            .map_err(|error| invalid(format!("content_type {content_type:?}: {error}")))?;
+            .map_err(|error| invalid_value(format!("content_type {content_type:?}: {error}")))?;
         Ok(Self { content, ..self })
     }
 
@@ -174,10 +176,6 @@ fn compact(json: &str) -> String {
         kept
     };
     json.chars().filter(keep).collect()
-}
-
-fn invalid(detail: String) -> Error {
-    Error::not_applied(ErrorKind::InvalidValue, detail)
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@
 
 use quorate_base::key::Key;
 use quorate_common::error::Result;
+use quorate_node::errors::invalid_value;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch,
 };
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::problem::{bad_request, invalid_value};
+use crate::problem::bad_request;
 use crate::value_encoding::HttpValue;
 use crate::{request_body, ttl};
 

@@ -14,10 +14,15 @@ pub fn partly_applied(error: Error) -> Error {
 }
 
 /// Returns the error for a change that the cluster's current state does not allow.
-pub fn conflict(detail: String) -> Error {
+pub fn conflict(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::Conflict, detail)
 }
 
 pub(crate) fn no_key() -> Error {
     Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
+}
+
+/// Returns the error for a well-formed request with a value that is not allowed.
+pub fn invalid_value(detail: impl Into<String>) -> Error {
+    Error::not_applied(ErrorKind::InvalidValue, detail)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
@@ -15,7 +15,7 @@ use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply
 use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::{Instant, sleep};
 
-use crate::errors::{nothing_written, partly_applied};
+use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
 use crate::routing::router::{moving, should_reroute};
@@ -93,7 +93,7 @@ impl Requests {
         match written.replies.pop() {
             Some(Reply::Length(chunks)) if chunks > sequence => {}
             Some(Reply::Rejected(Rejection::InvalidArgument(reason))) => {
-                return Err(Error::not_applied(ErrorKind::InvalidValue, reason.to_string()).group(group));
+                return Err(invalid_value(reason.to_string()).group(group));
             }
             Some(Reply::Rejected(rejection @ (Rejection::TooMany | Rejection::OverBudget))) => {
                 return Err(rejected(group, &rejection));
@@ -140,7 +140,7 @@ fn transfer_lost(group: GroupId) -> Error {
         "group {group} lacks the earlier chunks of the value, because the transfer stalled or the slot migrated; send \
          the value again"
     );
-    Error::not_applied(ErrorKind::Conflict, detail).group(group)
+    conflict(detail).group(group)
 }
 
 /// Returns a group's import counts, or `None` to retry because it did not own all slots or a key was locked.
@@ -157,17 +157,8 @@ fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Re
         Some(Reply::Rejected(Rejection::NotOwner)) => moving(group, deadline),
         Some(Reply::Rejected(Rejection::Locked)) => (Instant::now() >= deadline).then(contention_timeout),
         Some(Reply::Rejected(Rejection::Aborted)) => Some(transfer_lost(group)),
-        Some(Reply::Rejected(rejection)) => {
-            Some(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()).group(group))
-        }
-        _ => Some(
-            Error::unknown(
-                ErrorKind::Internal,
-                "internal error: a Raft group sent no reply to a \
-            write",
-            )
-            .group(group),
-        ),
+        Some(Reply::Rejected(rejection)) => Some(invalid_value(rejection.to_string()).group(group)),
+        _ => Some(Error::internal("a Raft group sent no reply to a write").group(group)),
     };
     again.map_or(Ok(None), Err)
 }

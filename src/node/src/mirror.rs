@@ -29,6 +29,7 @@ use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::errors::invalid_value;
 use crate::limits::{MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 use crate::{Node, Read, ReadOk};
 
@@ -301,7 +302,7 @@ impl Mirror<'_> {
                 match result?.reply {
                     Reply::Many(replies) => {
                         if let Some(Reply::Rejected(rejection)) = replies.first() {
-                            return Err(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()));
+                            return Err(invalid_value(rejection.to_string()));
                         }
                         counts.applied += usize::from(is_applied);
                         counts.stale += usize::from(!is_applied);
@@ -433,7 +434,7 @@ fn in_namespace(namespace: NamespaceId, key: &Bytes) -> Result<Key> {
 }
 
 fn no_result() -> Error {
-    Error::of_read(ErrorKind::Internal, "internal error: the read returned no result")
+    Error::internal("the read returned no result").without_outcome()
 }
 
 fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {

@@ -9,7 +9,7 @@ use quorate_commands::commands::collections::to_value;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::PieceEncoder;
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_node::{RangeReader, ReadOk};
 use quorate_state::collection::CollectionReply;
 use quorate_state::command::Content;
@@ -121,7 +121,7 @@ impl LargeReply {
             Some((encoder, out))
         };
         let Some((encoder, piece)) = blocking::compute(encode).await else {
-            return Err(Error::of_read(ErrorKind::Internal, "internal error: a piece of a reply is corrupt"));
+            return Err(Error::internal("a piece of a reply is corrupt").without_outcome());
         };
         self.encoder = encoder;
         // The connection charges the piece from here on.

@@ -5,7 +5,8 @@
 
 use futures_util::future::join_all;
 use quorate_base::NodeId;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
+use quorate_node::errors::invalid_value;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::random_id;
 use tokio::time::timeout;
@@ -81,10 +82,7 @@ async fn in_time(step: impl Future<Output = BackupResult<()>>) -> BackupResult<(
 }
 
 fn unusable(node: NodeId, reason: &str) -> Error {
-    Error::not_applied(
-        ErrorKind::InvalidValue,
-        format!("node {node} cannot use the backup location: {reason}"),
-    )
+    invalid_value(format!("node {node} cannot use the backup location: {reason}"))
 }
 
 #[cfg(test)]

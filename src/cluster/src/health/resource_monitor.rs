@@ -9,6 +9,7 @@ use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
+use quorate_node::errors::conflict;
 use quorate_node::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL};
 use quorate_node::metadata::META_GROUP;
 use quorate_node::routing::Requests;
@@ -93,7 +94,7 @@ impl NodeMonitor {
                 "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
                  names its broken or slow links"
             );
-            return Err(Error::not_applied(ErrorKind::Conflict, detail).group(group));
+            return Err(conflict(detail).group(group));
         }
         let view: Result<NodeView> =
             self.admin.call_node(transferee, &AdminRequest::Node, VIEW_TIMEOUT).await;

@@ -440,7 +440,7 @@ impl Bootstrap {
             .update(|metadata| {
                 metadata
                     .admit(&applicant.spec, Some(applicant.store.clone()))
-                    .map_err(|refusal| Error::not_applied(ErrorKind::Conflict, refusal.to_string()))?;
+                    .map_err(|refusal| conflict(refusal.to_string()))?;
                 if applicant.replaces {
                     metadata.replace_predecessors(&applicant.spec);
                 }
@@ -492,11 +492,11 @@ impl Bootstrap {
             }
         }
         if nodes.len() != peers.iter().filter(|addr| **addr != self.me.peer).count() + 1 {
-            return Err(conflict("two of the nodes have the same id; give each a unique --id".to_owned()));
+            return Err(conflict("two of the nodes have the same id; give each a unique --id"));
         }
         match self.bootstrap(nodes.into_values().collect()).await {
             Ok(true) => self.await_first_metadata().await.map(|()| true),
-            Ok(false) => Err(conflict("some nodes are already bootstrapping another cluster".to_owned())),
+            Ok(false) => Err(conflict("some nodes are already bootstrapping another cluster")),
             Err(error) => Err(Error::unknown(ErrorKind::Internal, format!("{error:#}"))),
         }
     }

@@ -23,7 +23,7 @@ use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group, LeadershipProof};
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
-use quorate_node::errors::conflict;
+use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
@@ -372,7 +372,7 @@ impl Membership {
             spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
         if !spec_ok {
             let detail = "a node needs an id of at least 1 and two different host:port addresses";
-            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+            return Err(invalid_value(detail));
         }
         self.metadata
             .update(|metadata| {
@@ -452,9 +452,7 @@ pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
         }
         ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
         ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
-        ChangeError::Unresponsive(_) | ChangeError::Lagging(_) => {
-            Error::not_applied(ErrorKind::Conflict, detail)
-        }
+        ChangeError::Unresponsive(_) | ChangeError::Lagging(_) => conflict(detail),
         ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownNode, detail),
         ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),
         ChangeError::Unknown(_) => Error::unknown(ErrorKind::Internal, detail),

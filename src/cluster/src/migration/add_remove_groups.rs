@@ -10,9 +10,9 @@ use std::sync::Arc;
 use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Operation;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_group::Batch;
-use quorate_node::errors::conflict;
+use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, unknown_group};
 use quorate_node::metadata::ClusterMetadata;
@@ -31,7 +31,7 @@ impl Migration {
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
-            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+            return Err(invalid_value(detail));
         }
         let operation = self.operations.create("add-groups", None, None);
         self.record_migration_start(&operation).await?;
@@ -67,7 +67,7 @@ impl Migration {
             loop {
                 let (metadata, _) = migration.metadata.read().await?;
                 if !metadata.is_running(&started.id) {
-                    return Err(conflict("cancelled".to_owned()));
+                    return Err(conflict("cancelled"));
                 }
                 if !metadata.rebalances || !metadata.adds_groups || metadata.groups.len() >= total {
                     break;
@@ -106,7 +106,7 @@ impl Migration {
             .metadata
             .update(|metadata| match metadata.add_group(first) {
                 Some(group) => Ok(MetadataChange::Write(group)),
-                None => Err(conflict("the cluster already has the maximum number of groups".to_owned())),
+                None => Err(conflict("the cluster already has the maximum number of groups")),
             })
             .await?;
         let until = Instant::now() + CATCH_UP_TIMEOUT;

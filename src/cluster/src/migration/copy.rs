@@ -16,7 +16,7 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
-use quorate_node::errors::nothing_written;
+use quorate_node::errors::{conflict, nothing_written};
 use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
 use quorate_node::routing::Requests;
 use quorate_node::txn::resolver::DecidedTxn;
@@ -271,12 +271,7 @@ impl<'a> Destination<'a> {
         match response.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, response.time_ms)),
-            None => Err(Error::unknown(
-                ErrorKind::Internal,
-                "internal error: a Raft group sent no reply to a \
-                write",
-            )
-            .group(self.group)),
+            None => Err(Error::internal("a Raft group sent no reply to a write").group(self.group)),
         }
     }
 
@@ -419,12 +414,7 @@ impl<'a> Destination<'a> {
         let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
-            _ => Err(Error::unknown(
-                ErrorKind::Internal,
-                "internal error: unexpected reply to a slot migration \
-                    step",
-            )
-            .group(self.group)),
+            _ => Err(Error::internal("unexpected reply to a slot migration step").group(self.group)),
         }
     }
 }
@@ -480,13 +470,11 @@ fn not_given(group: GroupId, error: &ProposeError) -> Error {
 }
 
 fn refused(group: GroupId, rejection: &Rejection) -> Error {
-    Error::not_applied(ErrorKind::Conflict, format!("group {group} rejected the slot migration: {rejection}"))
-        .group(group)
+    conflict(format!("group {group} rejected the slot migration: {rejection}")).group(group)
 }
 
 fn tracking_lost() -> Error {
-    Error::not_applied(
-        ErrorKind::Conflict,
+    conflict(
         "slot migration aborted: the keys changed too much while they \
         were copied; try again",
     )

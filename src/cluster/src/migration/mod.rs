@@ -18,7 +18,7 @@ use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof};
 use quorate_node::Node;
-use quorate_node::errors::{conflict, partly_applied};
+use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::ClusterMetadata;
@@ -75,7 +75,7 @@ impl Migration {
         }
         if span.0 > span.1 || span.1 >= SLOTS {
             let detail = format!("invalid slot range: expected first <= last <= {}", SLOTS - 1);
-            return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+            return Err(invalid_value(detail));
         }
         let slots: SlotSet = (span.0..=span.1).collect();
         let operation = self.operations.create("move-slots", Some(to), None);

@@ -14,6 +14,7 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Verb;
+use quorate_node::errors::invalid_value;
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
@@ -146,7 +147,7 @@ fn function_command(mut input: Decoder) -> std::result::Result<Vec<Bytes>, Decod
 /// Converts an error reply of `FUNCTION`. Codes other than those named here mean that the cluster is unavailable.
 fn function_error(reply: &str) -> Error {
     match reply.split(' ').next() {
-        Some("ERR" | "EXECABORT" | "NOPERM") => Error::not_applied(ErrorKind::InvalidValue, reply),
+        Some("ERR" | "EXECABORT" | "NOPERM") => invalid_value(reply),
         Some("OOM") => Error::not_applied(ErrorKind::QuotaExceeded, reply),
         Some("UNKNOWN") => Error::unknown(ErrorKind::Timeout, reply),
         _ => Error::not_applied(ErrorKind::NoLeader, reply),

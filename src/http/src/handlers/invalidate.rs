@@ -4,11 +4,12 @@ use axum::extract::{Request, State};
 use bytes::Bytes;
 use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_net::auth::Verb;
+use quorate_node::errors::invalid_value;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
 use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request, invalid_value};
+use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json;
 use crate::write_request::non_null;

@@ -8,13 +8,14 @@ use quorate_base::key::Key;
 use quorate_base::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::errors::invalid_value;
 use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::operations::text_segment;
 use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request, invalid_value};
+use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json;
 use crate::{AppState, request_body};

@@ -10,6 +10,7 @@ use futures_util::stream;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Verb;
+use quorate_node::errors::invalid_value;
 use quorate_node::{
     KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,
     is_mirrored_part,
@@ -93,7 +94,7 @@ pub(crate) async fn states(State(app): State<AppState>, request: Request) -> Api
     let keys = keys.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "key_b64 is not base64"))?;
     if query.flag("parts")? {
         let [(key, deleted)] = &keys[..] else {
-            return Err(Error::not_applied(ErrorKind::InvalidValue, "parts requires exactly one key").into());
+            return Err(invalid_value("parts requires exactly one key").into());
         };
         let parts = app.node.mirror().parts(&namespace, key, *deleted, deadline).await?;
         let body = Body::from_stream(stream::try_unfold(parts, next_frame));

@@ -5,6 +5,7 @@ use quorate_base::key::NamespaceId;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
+use quorate_node::errors::invalid_value;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -75,7 +76,7 @@ async fn configure(
             "memory_max_bytes is {bytes}, below the minimum of {MEMORY_QUOTA_MIN} (1 MiB); give the quota in \
              bytes, or null for no quota"
         );
-        return Err(Error::not_applied(ErrorKind::InvalidValue, detail).into());
+        return Err(invalid_value(detail).into());
     }
     let change = |current: &NamespaceSettings| {
         request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())

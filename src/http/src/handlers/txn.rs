@@ -134,11 +134,7 @@ fn respond(
             return Ok((meta.headers(), ApiError(rejection_error(&rejection, group))).into_response());
         }
         _ => {
-            return Err(Error::unknown(
-                ErrorKind::Internal,
-                "internal error: the store returned an unexpected reply for the transaction",
-            )
-            .into());
+            return Err(Error::internal("the store returned an unexpected reply for the transaction").into());
         }
     };
     let taken = if succeeded { then } else { otherwise };

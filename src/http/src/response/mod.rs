@@ -177,10 +177,7 @@ pub(crate) fn from_write<'a>(
         | Reply::Reassigned(_)
         | Reply::Recovered(_)
         | Reply::Imported { .. }
-        | Reply::Decided(_) => Err(Error::unknown(
-            ErrorKind::Internal,
-            "internal error: the store returned an unexpected reply for the write",
-        )),
+        | Reply::Decided(_) => Err(Error::internal("the store returned an unexpected reply for the write")),
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_state::map::TtlPolicies;
 use tokio::time::Instant;
 
 use crate::Scope;
-use crate::errors::{conflict, nothing_written, partly_applied};
+use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::meta_group::functions::Functions;
 use crate::meta_group::store::{MetadataChange, MetadataStore};
@@ -85,7 +85,7 @@ impl Namespaces {
         let changed = self.metadata.update(|metadata| {
             let db = resolve(metadata, name, db)?;
             let settings = change(metadata.settings.entry(db).or_default())?;
-            settings.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            settings.check().map_err(invalid_value)?;
             metadata.settings.insert(db, settings.clone());
             Ok(MetadataChange::Write(NamespaceConfig { name: display_name(metadata, db), db, settings }))
         });
@@ -111,7 +111,7 @@ impl Namespaces {
             || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..metadata.databases()).contains(id));
         let id = metadata.namespace(name).or_else(deleted).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
-            return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
+            return Err(invalid_value("the namespace `default` always exists"));
         }
         if id < NUMBERED_NAMESPACES && metadata.namespace_name(id).is_some() {
             self.check_no_token_refers_to(id).await?;
@@ -259,7 +259,7 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
             "a namespace name must be 1 to {NAMESPACE_NAME_BYTES_MAX} letters, digits or -_. and must not \
              be a number"
         );
-        return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+        return Err(invalid_value(detail));
     }
     let next = metadata.databases();
     let id = db.unwrap_or(next);
@@ -276,10 +276,9 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
     }
     if id >= DATABASES_MAX {
         return Err(match db {
-            Some(_) => Error::not_applied(
-                ErrorKind::InvalidValue,
-                format!("database {id} is out of range: expected 0 to {}", DATABASES_MAX - 1),
-            ),
+            Some(_) => {
+                invalid_value(format!("database {id} is out of range: expected 0 to {}", DATABASES_MAX - 1))
+            }
             None => conflict(format!(
                 "all {NAMESPACES_MAX} automatic database numbers have been assigned, and they are not reused; \
                  name a database below {NUMBERED_NAMESPACES} instead"

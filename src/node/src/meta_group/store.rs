@@ -142,10 +142,7 @@ impl MetadataStore {
         match self.execute(Command::Set(set)).await? {
             Reply::Written(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
-            other => Err(Error::unknown(
-                ErrorKind::Internal,
-                format!("internal error: unexpected reply to a metadata write: {other:?}"),
-            )),
+            other => Err(Error::internal(format!("unexpected reply to a metadata write: {other:?}"))),
         }
     }
 
@@ -154,9 +151,7 @@ impl MetadataStore {
         let replies =
             self.requests.writer.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
         let reply = replies.replies.into_iter().next();
-        reply.ok_or_else(|| {
-            Error::unknown(ErrorKind::Internal, "internal error: the meta group sent no reply")
-        })
+        reply.ok_or_else(|| Error::internal("the meta group sent no reply"))
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the

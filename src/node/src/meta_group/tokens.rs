@@ -19,7 +19,7 @@ use quorate_state::map::Lookup;
 use quorate_util::{clock, random};
 use tokio::time::sleep;
 
-use crate::errors::{conflict, nothing_written};
+use crate::errors::{conflict, invalid_value, nothing_written};
 use crate::limits::{
     META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL,
     TOKENS_RETRY,
@@ -114,7 +114,7 @@ impl Tokens {
             change(&mut registry)?;
             let json = to_json(&registry)?;
             if json.len() > TOKENS_BYTES_MAX {
-                return Err(conflict("the token registry is too large; delete some tokens".into()));
+                return Err(conflict("the token registry is too large; delete some tokens"));
             }
             let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
             if self.metadata.write_entry(tokens_key(), json, condition).await? {
@@ -134,20 +134,20 @@ impl Tokens {
             let detail = format!(
                 "a token's name and user must be 1 to {TOKEN_NAME_BYTES_MAX} letters, digits or -_.@"
             );
-            return Err(invalid(detail));
+            return Err(invalid_value(detail));
         }
         if !(1..=TOKEN_RULES_MAX).contains(&allow.len()) {
-            return Err(invalid(format!("a token must have 1 to {TOKEN_RULES_MAX} rules")));
+            return Err(invalid_value(format!("a token must have 1 to {TOKEN_RULES_MAX} rules")));
         }
         self.requests.router.require_metadata()?;
         // Rules store database numbers, so a stale name could grant access to another namespace.
         let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
         let parse = |text: &String| Rule::parse(text, |name| metadata.namespace(name));
         let allow = allow.iter().map(parse).collect::<Result<_, _>>();
-        let allow = allow.map_err(|error| invalid(error.to_string()))?;
+        let allow = allow.map_err(|error| invalid_value(error.to_string()))?;
         let expires_ms = expires_in.map(expiry).transpose()?;
         if operations_per_second == Some(0) {
-            return Err(invalid("a token's rate limit must be at least 1 operation per second".into()));
+            return Err(invalid_value("a token's rate limit must be at least 1 operation per second"));
         }
         Ok(NewToken { name, user, allow, expires_ms, operations_per_second })
     }
@@ -182,7 +182,7 @@ fn expiry(after: Duration) -> Result<u64> {
     let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
     let valid = 1..=quorate_base::limits::TTL_MS_MAX;
     if !valid.contains(&after_ms) {
-        return Err(invalid("a token's lifetime must be between 1 ms and 100 years".into()));
+        return Err(invalid_value("a token's lifetime must be between 1 ms and 100 years"));
     }
     Ok(clock::wall_ms() + after_ms)
 }
@@ -197,10 +197,6 @@ fn secret_bytes() -> [u8; TOKEN_SECRET_BYTES] {
 fn is_name(text: &str) -> bool {
     let known = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     (1..=TOKEN_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(known)
-}
-
-fn invalid(detail: String) -> Error {
-    Error::not_applied(ErrorKind::InvalidValue, detail)
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::{GroupId, NodeId, task};
-use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
 use quorate_net::transport::{CallOrigin, Lane, Responder, Service};
 
+use crate::errors::conflict;
 use crate::limits::{REPAIR_RETRY, REPAIR_TIMEOUT};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
@@ -127,7 +127,7 @@ impl Storage {
             let sent: Forwarded<u64> = match storage.replica(group) {
                 Ok(replica) => {
                     let sent = replica.snapshots().send(storage.replicas.deps(), from.node, at_least).await;
-                    let refused = |error| Error::not_applied(ErrorKind::Conflict, format!("{error:#}"));
+                    let refused = |error| conflict(format!("{error:#}"));
                     sent.map_err(|error| Declined::Error(refused(error)))
                 }
                 Err(error) => Err(Declined::Error(error)),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use futures_util::future::try_join_all;
 use quorate_base::GroupId;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{
     ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, WatchedKeys,
@@ -151,12 +151,9 @@ pub(super) async fn read_page(
     let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request));
     match requests.reader.read_group(read, deadline).await?.reading.output {
         QueryOutput::Changes(page) => Ok(page),
-        _ => Err(Error::of_read(
-            ErrorKind::Internal,
-            "internal error: unexpected response to a watch's query \
-                for key changes",
-        )
-        .group(group)),
+        _ => Err(Error::internal("unexpected response to a watch's query for key changes")
+            .without_outcome()
+            .group(group)),
     }
 }
 
