@@ -306,7 +306,7 @@ pub struct NamespaceView {
 }
 
 /// A summary of one Raft group.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupSummary {
     /// The group id.
@@ -325,7 +325,7 @@ pub struct GroupSummary {
 
 /// The response to `GET /v1/cluster/groups/{g}`: one group as seen by its leader, or by the responding node
 /// if there is no leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupView {
     /// Id, leader, term, members and slots.

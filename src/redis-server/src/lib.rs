@@ -104,7 +104,7 @@ impl Resp {
             this: this.clone(),
             starting,
             config,
-            metrics: RespMetrics::new(),
+            metrics: RespMetrics::default(),
             standalone: Clients::new(memory.clone()),
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),

@@ -374,21 +374,8 @@ fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -
     let voters = metadata.groups.get(&group).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default();
     let owned = metadata.slots.iter().filter(|range| range.group == group);
     let slots = owned.map(|range| u32::from(range.last - range.first) + 1).sum();
-    GroupView {
-        summary: GroupSummary { id: group, leader: None, term: None, voters, learners: Vec::new(), slots },
-        seen_by,
-        log_first: None,
-        log_last: None,
-        committed: None,
-        applied: None,
-        snapshot: None,
-        log_bytes: None,
-        replicas: Vec::new(),
-        time_ms: None,
-        keys: None,
-        bytes: None,
-        digest: None,
-    }
+    let summary = GroupSummary { id: group, voters, slots, ..GroupSummary::default() };
+    GroupView { summary, seen_by, ..GroupView::default() }
 }
 
 /// The nodes of the cluster, and the slots that they serve.

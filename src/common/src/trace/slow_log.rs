@@ -20,7 +20,7 @@ use super::request_stats::{Protocol, RequestStats, RequestTimings};
 use crate::limits::{SLOW_KEPT_DEFAULT, SLOW_KEPT_MAX, SLOW_KEY_BYTES_MAX, SLOW_LINES_PER_SECOND_MAX};
 
 /// A slow log entry. Times are in milliseconds; a time is omitted if the operation did not include that step.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SlowLogEntry {
     /// The entry's id. The ids of one node increase.
@@ -114,26 +114,19 @@ impl SlowRequest {
         let RequestTimings { queued, applied, read_index, forwarded, .. } = stats.timings;
         let known = |time: Duration| (!time.is_zero()).then(|| millis(time));
         let entry = SlowLogEntry {
-            id: 0,
-            node: 0,
-            at_ms: 0,
-            took_ms: 0.0,
             request_id,
             protocol: protocol.name().to_owned(),
             client: client.map(|client| client.to_string()),
-            client_name: None,
             operation: operation.to_owned(),
-            script: None,
-            commands: None,
             database: key.as_ref().map(|key| key.namespace),
             keys: stats.keys.max(usize::from(key.is_some())),
             key_bytes: key.as_ref().map_or(stats.key_bytes, |key| key.bytes),
-            key: None,
             group: stats.group,
             queued_ms: known(queued),
             applied_ms: known(applied),
             read_index_ms: known(read_index),
             forwarded_ms: known(forwarded),
+            ..SlowLogEntry::default()
         };
         Self { entry, key }
     }

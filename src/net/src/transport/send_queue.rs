@@ -15,7 +15,7 @@ use crate::limits::PEER_FRAGMENTED_BYTES_MAX;
 pub(super) struct Full;
 
 /// The queue of outgoing frames, in the order in which they will be written.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendQueue {
     frames: VecDeque<PeerFrame>,
     bytes: usize,
@@ -37,14 +37,7 @@ struct FragmentedFrame {
 
 impl SendQueue {
     pub(super) fn new(messages_max: usize, bytes_max: usize) -> Self {
-        Self {
-            frames: VecDeque::new(),
-            bytes: 0,
-            messages_max,
-            bytes_max,
-            fragmented: VecDeque::new(),
-            fragmented_bytes: 0,
-        }
+        Self { messages_max, bytes_max, ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {

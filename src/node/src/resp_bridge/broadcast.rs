@@ -40,7 +40,7 @@ pub(crate) struct Broadcasts {
 }
 
 /// The messages that one peer has not acknowledged.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Outbox {
     /// A random ID, which distinguishes these numbers from those before a restart.
     stream: u64,
@@ -75,15 +75,8 @@ fn age_ms(published_at: Instant) -> u64 {
 }
 
 impl Outbox {
-    fn new() -> Self {
-        Self {
-            stream: random::bits64(),
-            first: 0,
-            messages: VecDeque::new(),
-            bytes: 0,
-            dropped_at: None,
-            is_sending: false,
-        }
+    fn open() -> Self {
+        Self { stream: random::bits64(), ..Self::default() }
     }
 
     /// Queues a message. Messages whose publishers still wait are never dropped, because they are the backpressure.
@@ -190,7 +183,7 @@ impl Broadcasts {
         body: Bytes,
     ) -> impl Future<Output = Option<Bytes>> {
         let mut outboxes = self.outboxes.lock();
-        let outbox = outboxes.entry(peer).or_insert_with(Outbox::new);
+        let outbox = outboxes.entry(peer).or_insert_with(Outbox::open);
         let is_skipped = mutant!(SkipSuspectedNode) && self.requests.router.is_unresponsive(peer);
         let response = (!is_skipped).then(|| outbox.push(body));
         if !std::mem::replace(&mut outbox.is_sending, true) {

@@ -40,7 +40,7 @@ impl Default for CommandRows {
 }
 
 /// The metrics of all listeners of the Redis protocol.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RespMetrics {
     rows: PerThread<CommandRows>,
     /// The command latency histogram. Each command is counted with the latency of its batch.
@@ -64,24 +64,6 @@ pub(crate) struct RespMetrics {
 }
 
 impl RespMetrics {
-    pub(crate) fn new() -> Self {
-        Self {
-            rows: PerThread::default(),
-            latency: RequestHistogram::default(),
-            errors: Mutex::default(),
-            reset: Mutex::default(),
-            rate_sample: Mutex::default(),
-            open: AtomicU64::new(0),
-            accepted: AtomicU64::new(0),
-            rejected: AtomicU64::new(0),
-            stalled: AtomicU64::new(0),
-            malformed: AtomicU64::new(0),
-            warned_ms: AtomicU64::new(0),
-            bytes_in: ShardedCounter::default(),
-            bytes_out: ShardedCounter::default(),
-        }
-    }
-
     /// Records an executed command with its reply and latency. `row` is its index in the command table.
     pub(crate) fn record_call(&self, row: Option<usize>, reply: &Value, elapsed: Duration) {
         let row = self.row(row);
@@ -177,7 +159,7 @@ mod tests {
 
     #[test]
     fn rates_cover_the_time_between_the_last_two_samples() {
-        let metrics = RespMetrics::new();
+        let metrics = RespMetrics::default();
         let start = tokio::time::Instant::now();
         metrics.sample_rates(start);
         for _ in 0..100 {
@@ -193,7 +175,7 @@ mod tests {
 
     #[test]
     fn commands_are_counted_by_name_and_outcome() {
-        let metrics = RespMetrics::new();
+        let metrics = RespMetrics::default();
         let row = command_table::find(b"PING").map(|known| known.row);
         let elapsed = Duration::from_millis(2);
         metrics.record_call(row, &Value::OK, elapsed);
