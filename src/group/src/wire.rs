@@ -1,7 +1,7 @@
 //! The wire format of messages between replicas: service numbers, the group id prefix, and snapshot transfer.
 //!
 //! ```text
-//! begin   sender u64 | sequence u64 | chunks u32 | bytes u64 | snapshot metadata
+//! begin   sender, sequence, chunks, bytes (varints) | snapshot metadata
 //!         response: stream u32 | next chunk u32
 //! chunk   stream u32 | chunk u32 | frame
 //!         response: empty
@@ -14,12 +14,13 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u32, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_u32, put_value};
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::Service;
 use quorate_snapshots::StoredSnapshot;
 use raft_store::types::SnapshotMeta;
 use raft_store::{Leaderships, messages, snapshot_history};
+use serde::{Deserialize, Serialize};
 
 /// The service id of Raft's AppendEntries RPC.
 pub const APPEND: Service = 1;
@@ -80,28 +81,20 @@ impl Offer {
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.sender);
-        put_u64(out, self.sequence);
-        put_u32(out, self.chunks);
-        put_u64(out, self.bytes);
+        put_value(out, &(self.sender, self.sequence, self.chunks, self.bytes));
         messages::put_snapshot_meta(out, &self.meta);
         self.leaderships.put(out);
     }
 
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            sender: input.u64()?,
-            sequence: input.u64()?,
-            chunks: input.u32()?,
-            bytes: input.u64()?,
-            meta: messages::snapshot_meta(input)?,
-            leaderships: Leaderships::read(input)?,
-        })
+        let (sender, sequence, chunks, bytes) = input.value()?;
+        let meta = messages::snapshot_meta(input)?;
+        Ok(Self { sender, sequence, chunks, bytes, meta, leaderships: Leaderships::read(input)? })
     }
 }
 
 /// The fields that precede Raft's own in an append.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct AppendHeader {
     /// Whether the leader requests a lease.
     pub(crate) lease: bool,
@@ -111,23 +104,6 @@ pub(crate) struct AppendHeader {
     pub(crate) time_ms: Option<u64>,
     /// The index of the leadership's first entry, once the leader has applied it.
     pub(crate) first_index: Option<u64>,
-}
-
-impl AppendHeader {
-    pub(crate) fn put(self, out: &mut Vec<u8>) {
-        out.extend([self.lease, self.lacks_quorum].map(u8::from));
-        put_option(out, self.time_ms.as_ref(), |out, time_ms| put_u64(out, *time_ms));
-        put_option(out, self.first_index.as_ref(), |out, index| put_u64(out, *index));
-    }
-
-    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            lease: input.bool()?,
-            lacks_quorum: input.bool()?,
-            time_ms: input.option(Decoder::u64)?,
-            first_index: input.option(Decoder::u64)?,
-        })
-    }
 }
 
 /// Encodes a peer message body, prefixed with the id of its destination group.

@@ -10,9 +10,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
+use quorate_base::codec::put_value;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
-use quorate_group::WaitingTime;
+use quorate_group::{WaitingTime, wire};
 use quorate_net::transport::{Lane, Transport};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
@@ -39,11 +40,11 @@ type WaitId = (NodeId, u64);
 /// The request of the `BLOCKED_KEYS` RPC. The response is empty.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum WaitRequest {
-    /// Waits at the leader, for a limited time, until one of these stored keys has an element for a blocked
+    /// Waits at the leader, for a limited time, until one of these keys has an element for a blocked
     /// client. The durations are the times since the client blocked and since it last tried.
-    AwaitElements { group: GroupId, keys: Vec<Vec<u8>>, waited_ms: u64, tried_ms: u64, wait: WaitId },
+    AwaitElements { group: GroupId, keys: Vec<Key>, waited_ms: u64, tried_ms: u64, wait: WaitId },
     /// Ends an `AwaitElements` whose client no longer waits.
-    CancelWait { group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId },
+    CancelWait { group: GroupId, keys: Vec<Key>, wait: WaitId },
 }
 
 /// A wait at another node. Dropping it sends the cancellation, unless the wait has ended.
@@ -96,7 +97,6 @@ impl BlockedKeys {
         let Some(leader) = self.requests.router.presumed_leader(group) else {
             return sleep(ROUTE_PAUSE).await;
         };
-        let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let wait = (self.storage.id, random::bits64());
         let cancellation = Some(WaitRequest::CancelWait { group, keys: keys.clone(), wait });
         let mut remote = RemoteWait { transport: self.storage.transport.clone(), leader, cancellation };
@@ -127,9 +127,9 @@ impl BlockedKeys {
     }
 
     /// Waits on behalf of another node's client, for a limited time.
-    async fn await_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, ago_ms: [u64; 2], wait: WaitId) {
+    async fn await_for_peer(&self, group: GroupId, keys: Vec<Key>, ago_ms: [u64; 2], wait: WaitId) {
         let Some(replica) = self.storage.replicas.get(group) else { return };
-        let (keys, now) = (stored_keys(keys), Instant::now());
+        let now = Instant::now();
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
         let cancelled = self.peer_waits.lock().entry(wait).or_default().clone();
         tokio::select! {
@@ -143,7 +143,7 @@ impl BlockedKeys {
     }
 
     /// Ends a wait on behalf of another node's client.
-    async fn cancel_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId) {
+    async fn cancel_for_peer(&self, group: GroupId, keys: Vec<Key>, wait: WaitId) {
         let is_waiting = {
             let mut waits = self.peer_waits.lock();
             let is_waiting = waits.contains_key(&wait);
@@ -155,7 +155,7 @@ impl BlockedKeys {
         }
         // Either the client was woken as it left, or the wait has yet to start.
         if let Some(replica) = self.storage.replicas.get(group) {
-            replica.pass_on_wakeups(&stored_keys(keys));
+            replica.pass_on_wakeups(&keys);
         }
         sleep(WAIT_CANCELLATION_KEPT).await;
         self.peer_waits.lock().remove(&wait);
@@ -173,11 +173,8 @@ impl BlockedKeys {
     }
 }
 
-fn stored_keys(keys: Vec<Vec<u8>>) -> Vec<Key> {
-    keys.into_iter().filter_map(|key| Key::from_stored(key.into()).ok()).collect()
-}
-
 /// Returns whether the leader has responded.
 async fn send(transport: &Transport, leader: NodeId, request: &WaitRequest, timeout: Duration) -> bool {
-    transport.call(leader, Lane::Control, rpc::BLOCKED_KEYS, rpc::json(request), timeout).await.is_ok()
+    let body = wire::encode(|out| put_value(out, request));
+    transport.call(leader, Lane::Control, rpc::BLOCKED_KEYS, body, timeout).await.is_ok()
 }

@@ -63,7 +63,7 @@ impl Node {
                 });
             }
             rpc::BLOCKED_KEYS => {
-                let request = rpc::from_json(&body)?;
+                let request = wire::decode(body, Decoder::value)?;
                 let node = self.clone();
                 task::spawn(async move {
                     node.blocked_keys().serve(request).await;

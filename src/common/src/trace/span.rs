@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use tracing::{Level, Span};
 
 use super::request_stats::Protocol;
@@ -51,7 +51,7 @@ impl RequestTrace {
     /// Continues the trace of a request that another node forwarded to this one.
     pub fn received(message: Bytes, from: u64) -> Result<Arc<Self>, DecodeError> {
         let mut input = Decoder::new(message);
-        let (id, parent) = (text(&mut input)?, text(&mut input)?);
+        let (id, parent): (String, String) = input.value()?;
         input.finish()?;
         if !is_valid_request_id(&id) {
             return Err(DecodeError::Invalid("request id"));
@@ -75,8 +75,7 @@ impl RequestTrace {
         #[cfg(feature = "otlp")]
         let parent = super::otlp::traceparent_of(&self.span).or(parent);
         let mut out = Vec::with_capacity(64 + TRACEPARENT_BYTES);
-        put_bytes(&mut out, self.id.as_bytes());
-        put_bytes(&mut out, parent.unwrap_or_default().as_bytes());
+        put_value(&mut out, &(&self.id, parent.unwrap_or_default()));
         out.into()
     }
 
@@ -89,14 +88,6 @@ impl RequestTrace {
     pub fn span(&self) -> &Span {
         &self.span
     }
-}
-
-fn text(input: &mut Decoder) -> Result<String, DecodeError> {
-    let bytes = input.bytes()?;
-    if bytes.len() > REQUEST_ID_BYTES_MAX {
-        return Err(DecodeError::Invalid("request id"));
-    }
-    String::from_utf8(bytes.into()).map_err(|_| DecodeError::Invalid("request id"))
 }
 
 /// Returns whether `id` is a valid request id: 1 to `REQUEST_ID_BYTES_MAX` letters, digits and `-_.:/+=`.
@@ -124,6 +115,8 @@ fn is_traceparent(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::codec::put_bytes;
+
     use super::*;
 
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";

@@ -76,7 +76,7 @@ impl Inbound {
         match service {
             wire::APPEND => {
                 let (header, mut request) =
-                    wire::decode(body, |input| Ok((AppendHeader::read(input)?, messages::append(input)?)))?;
+                    wire::decode(body, |input| Ok((input.value()?, messages::append(input)?)))?;
                 request.entries.iter_mut().for_each(detach);
                 self.record_append(&request, header);
                 if header.lease && !self.election.promises.promise() {

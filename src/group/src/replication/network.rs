@@ -20,7 +20,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64, put_value};
 use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::metrics::{Histogram, delay_histogram};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
@@ -187,7 +187,7 @@ impl GroupClient {
             self.network.demand.announce_commit(committed.index);
         }
         let body = wire::body(self.network.group, |out| {
-            header.put(out);
+            put_value(out, &header);
             messages::put_append(out, &request);
         });
         let began = Instant::now();

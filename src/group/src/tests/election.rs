@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::NodeId;
+use quorate_base::codec::put_value;
 use quorate_net::transport::Lane;
 use raft_store::messages;
 use raft_store::types::{TypeConfig, Vote};
@@ -134,7 +135,7 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     let late: AppendEntriesRequest<TypeConfig> =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let body = wire::body(GROUP, |out| {
-        AppendHeader::default().put(out);
+        put_value(out, &AppendHeader::default());
         messages::put_append(out, &late);
     });
     rig.transport(old).call(other, Lane::Control, wire::APPEND, body, LONG).await.unwrap();

@@ -5,7 +5,7 @@ mod read;
 mod tests;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
@@ -64,7 +64,7 @@ pub fn from_json<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<T, Decode
 }
 
 /// The reason why a forwarded request has no result.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Declined {
     /// The node does not lead the group, so it proposed nothing. Contains the leader, if the node knows it.
     NotLeader(Option<NodeId>),
@@ -115,18 +115,10 @@ pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), Decode
 
 /// Encodes the response to a forwarded request. `put` encodes a successful result.
 pub fn put_forwarded<T>(response: &Forwarded<T>, put: impl FnOnce(&mut Vec<u8>, &T)) -> Bytes {
-    wire::encode(|out| match response {
-        Ok(value) => {
-            out.push(0);
+    wire::encode(|out| {
+        put_value(out, &response.as_ref().err());
+        if let Ok(value) = response {
             put(out, value);
-        }
-        Err(Declined::NotLeader(hint)) => {
-            out.push(1);
-            put_option(out, *hint, put_u64);
-        }
-        Err(Declined::Error(error)) => {
-            out.push(2);
-            put_bytes(out, &json(error));
         }
     })
 }
@@ -135,12 +127,8 @@ pub(crate) fn forwarded<T>(
     body: Bytes,
     read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,
 ) -> Result<Forwarded<T>, DecodeError> {
-    wire::decode(body, |input| {
-        Ok(match input.u8()? {
-            0 => Ok(read(input)?),
-            1 => Err(Declined::NotLeader(input.option(Decoder::u64)?)),
-            2 => Err(Declined::Error(from_json(&input.bytes()?)?)),
-            other => return Err(DecodeError::Unknown { what: "response", value: other.into() }),
-        })
+    wire::decode(body, |input| match input.value()? {
+        Some(declined) => Ok(Err(declined)),
+        None => read(input).map(Ok),
     })
 }
