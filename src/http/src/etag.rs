@@ -41,7 +41,7 @@ pub(crate) fn from_version(version: u64) -> HeaderValue {
 }
 
 pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
-    match if_none_match(headers)? {
+    match parse(headers, &header::IF_NONE_MATCH)? {
         None => if_match_condition(headers),
         Some(EntityTags::Any) if !headers.contains_key(header::IF_MATCH) => Ok(Condition::Absent),
         Some(EntityTags::Any) => Err(bad_request("If-Match and If-None-Match are mutually exclusive")),
@@ -61,7 +61,7 @@ pub(crate) fn cached_versions(headers: &HeaderMap) -> Result<Option<EntityTags>>
     if headers.contains_key(header::IF_MATCH) {
         return Err(bad_request("If-Match is only allowed with writes"));
     }
-    if_none_match(headers)
+    parse(headers, &header::IF_NONE_MATCH)
 }
 
 /// Returns the condition in `If-Match`, using strong comparison (RFC 9110 section 13.1.1): weak tags and tags
@@ -78,10 +78,6 @@ fn if_match_condition(headers: &HeaderMap) -> Result<Condition> {
         [version] => Ok(Condition::Version(version)),
         _ => Err(bad_request("If-Match must specify a single version")),
     }
-}
-
-fn if_none_match(headers: &HeaderMap) -> Result<Option<EntityTags>> {
-    parse(headers, &header::IF_NONE_MATCH)
 }
 
 fn parse(headers: &HeaderMap, name: &HeaderName) -> Result<Option<EntityTags>> {

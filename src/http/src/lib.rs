@@ -59,12 +59,6 @@ pub use value_encoding::json_value;
 #[cfg(feature = "simulation")]
 pub use self::simulation_client::NodeInProcess;
 
-/// Handler state while the node is starting.
-#[derive(Debug, Clone)]
-struct StartupState {
-    starting: Starting,
-}
-
 /// Handler state once the node has started.
 #[derive(Debug, Clone)]
 struct AppState {
@@ -161,14 +155,14 @@ fn routes() -> Router<AppState> {
 
 /// Builds the router used during startup. It serves the health checks, the OpenAPI document and the console,
 /// and rejects everything else.
-fn startup_router(state: StartupState) -> Router {
+fn startup_router(starting: Starting) -> Router {
     Router::new()
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz_starting))
         .route("/v1/openapi.json", get(openapi::show))
         .merge(console::routes())
         .fallback(health::starting)
-        .with_state(state)
+        .with_state(starting)
 }
 
 async fn unknown_path() -> ApiError {

@@ -39,7 +39,7 @@ use crate::middleware::auth::RemoteAddr;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
-use crate::{AppState, StartupState, router, startup_router};
+use crate::{AppState, router, startup_router};
 
 const PROTOCOL: &str = "http";
 const TOO_MANY_CONNECTIONS: &[u8] =
@@ -59,7 +59,7 @@ impl ServedRoutes {
     /// Creates the routes of a node that may still be starting.
     pub fn new(starting: Starting, connections_max: usize) -> Self {
         let metrics = Arc::<HttpMetrics>::default();
-        let router = startup_router(StartupState { starting: starting.clone() });
+        let router = startup_router(starting.clone());
         let during_startup =
             InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
         let admission = Admission::new(connections_max, CLIENT_GRACE_PERIOD);

@@ -29,21 +29,21 @@ pub(crate) struct OperationFields<'a> {
     pub(crate) key: Option<String>,
     #[serde(deserialize_with = "non_null")]
     pub(crate) key_b64: Option<String>,
-    #[serde(borrow, deserialize_with = "raw_json")]
+    #[serde(borrow, deserialize_with = "non_null")]
     value: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
     value_b64: Option<String>,
     #[serde(deserialize_with = "non_null")]
     content_type: Option<String>,
-    #[serde(borrow, deserialize_with = "raw_json")]
+    #[serde(borrow, deserialize_with = "non_null")]
     ttl_ms: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
     tags: Option<Vec<String>>,
     #[serde(deserialize_with = "non_null")]
     absent: Option<bool>,
-    #[serde(borrow, deserialize_with = "raw_json")]
+    #[serde(borrow, deserialize_with = "non_null")]
     by: Option<&'a RawValue>,
-    #[serde(borrow, deserialize_with = "raw_json")]
+    #[serde(borrow, deserialize_with = "non_null")]
     init: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
     pub(crate) if_version: Option<u64>,
@@ -51,12 +51,8 @@ pub(crate) struct OperationFields<'a> {
     pub(crate) if_absent: Option<bool>,
 }
 
-/// Unlike the default for `Option`, distinguishes `null` from a missing field.
-fn raw_json<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(field).map(Some)
-}
-
-/// Deserialises an optional field that must not be `null`.
+/// Deserialises an optional field that must not be `null`. A `RawValue` keeps `null`, which distinguishes it from a
+/// missing field.
 pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     field: D,
 ) -> Result<Option<T>, D::Error> {

@@ -341,10 +341,7 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
     };
     let has_expiring_field = source.content.field_deadline().is_some_and(|deadline| deadline <= soon_ms);
     if is_large(source) || has_expiring_field {
-        let kind = match &source.content {
-            Content::Collection(collection) => Some(collection.kind().name()),
-            _ => None,
-        };
+        let kind = source.content.collection().map(|collection| collection.kind().name());
         if target["type"].as_str() != kind {
             return Some("the types differ");
         }

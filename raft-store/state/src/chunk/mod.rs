@@ -71,7 +71,7 @@ impl Value {
     }
 
     fn collection(&self) -> Option<&Collection> {
-        if let Content::Collection(collection) = &self.content { Some(collection) } else { None }
+        self.content.collection()
     }
 
     /// Decodes and checks the whole value.

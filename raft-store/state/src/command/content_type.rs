@@ -40,6 +40,11 @@ const TAGGED: u8 = 6;
 const STAGED: u8 = 7;
 
 impl Content {
+    /// Returns the collection, if the value is one.
+    pub fn collection(&self) -> Option<&Collection> {
+        if let Self::Collection(collection) = self { Some(collection) } else { None }
+    }
+
     /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding, so
     /// if an adapter lets one through, the client gets an error and the log stays readable.
     pub(crate) fn check(&self) -> Result<(), Rejection> {

@@ -4,15 +4,16 @@
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
+use quorate_cluster::Starting;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
 
+use crate::AppState;
 use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult};
 use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, StartupState};
 
 /// `GET /livez`: succeeds as long as the runtime is responsive.
 pub(crate) async fn livez() -> impl IntoResponse {
@@ -38,14 +39,14 @@ fn without_details(view: ReadyView) -> ReadyView {
 }
 
 /// `GET /readyz` during startup: returns 503 and the startup progress.
-pub(crate) async fn readyz_starting(State(state): State<StartupState>, request: Request) -> ApiResult {
+pub(crate) async fn readyz_starting(State(starting): State<Starting>, request: Request) -> ApiResult {
     let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
-    readiness(verbose, &state.starting.ready())
+    readiness(verbose, &starting.ready())
 }
 
 /// Rejects a request to any endpoint that is unavailable while the node is starting.
-pub(crate) async fn starting(State(state): State<StartupState>) -> ApiError {
-    let view = state.starting.ready();
+pub(crate) async fn starting(State(starting): State<Starting>) -> ApiError {
+    let view = starting.ready();
     Error { outcome: Some(Outcome::NotApplied), ..not_ready(&view) }.into()
 }
 

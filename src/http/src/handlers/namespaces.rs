@@ -3,18 +3,17 @@
 use axum::extract::{Request, State};
 use quorate_base::key::NamespaceId;
 use quorate_common::api_types::NamespaceView;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, ErrorKind};
 use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
 use quorate_node::errors::invalid_value;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::operations::{AdminRequest, text_segment};
+use super::mirror::namespace_name;
+use super::operations::AdminRequest;
 use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, request_body};
-
-const NAME_SEGMENT: usize = 2;
 
 /// All namespaces.
 #[derive(Debug, Serialize)]
@@ -46,7 +45,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
+    let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, namespace_name(&request)?);
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
@@ -68,7 +67,7 @@ async fn configure(
     request: Request,
     combine: fn(&NamespaceSettings, &Map<String, Value>) -> Value,
 ) -> ApiResult {
-    let name = name(&request)?;
+    let name = namespace_name(&request)?;
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
     if let Some(bytes @ ..MEMORY_QUOTA_MIN) = settings.get("memory_max_bytes").and_then(Value::as_u64) {
@@ -86,14 +85,7 @@ async fn configure(
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
+    let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, namespace_name(&request)?);
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     json(&NamespaceDeleted { deleted: true, name })
-}
-
-fn name(request: &Request) -> Result<String> {
-    let name = text_segment(request.uri(), NAME_SEGMENT);
-    name.ok_or_else(|| {
-        Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8")
-    })
 }

@@ -1,7 +1,7 @@
 //! The JSON representation of entries and keys, shared by single reads, batch operations and scans.
 
 use quorate_state::collection::Collection;
-use quorate_state::command::{Content, Tags};
+use quorate_state::command::Tags;
 use quorate_state::map::Entry;
 use quorate_state::rdb::RdbValue;
 use serde::{Serialize, Serializer};
@@ -49,28 +49,22 @@ pub(crate) struct EntryRow<'a> {
 
 impl<'a> EntryDetails<'a> {
     pub(crate) fn new(entry: &'a Entry, time_ms: u64) -> Self {
-        let kind = match &entry.content {
-            Content::Collection(collection) => Some(collection.kind().name()),
-            _ => None,
-        };
         let value = ValueView::new(&entry.value, &entry.content);
         Self {
-            kind,
+            kind: entry.content.collection().map(|collection| collection.kind().name()),
             content_type: value.content_type(&entry.content),
             value,
-            tags: entry
-                .content
-                .tags()
-                .into_iter()
-                .flat_map(Tags::iter)
-                .map(String::from_utf8_lossy)
-                .collect(),
+            tags: tags(entry),
             version: entry.version,
             created_ms: entry.created_ms,
             modified_ms: entry.modified_ms,
             expires_in_ms: remaining_ms(entry.deadline, time_ms),
         }
     }
+}
+
+fn tags(entry: &Entry) -> Vec<std::borrow::Cow<'_, str>> {
+    entry.content.tags().into_iter().flat_map(Tags::iter).map(String::from_utf8_lossy).collect()
 }
 
 /// A namespace and a key. A key that is not UTF-8 is written in base64.
@@ -116,8 +110,7 @@ struct ExportedKey<'a> {
 /// Appends a key and its entry as JSON, for `quorate export`. The entry's timestamps must be in Unix
 /// milliseconds.
 pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_json::Result<()> {
-    let collection =
-        if let Content::Collection(collection) = &entry.content { Some(collection) } else { None };
+    let collection = entry.content.collection();
     let is_dumped =
         matches!(collection, Some(Collection::Stream(_))) || entry.content.field_deadline().is_some();
     let dumped = collection.filter(|_| is_dumped).map(|value| RdbValue::Collection(value.clone()).dump());
@@ -128,7 +121,7 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
         content_type: value.as_ref().and_then(|value| value.content_type(&entry.content)),
         value,
         dump_b64: dumped.map(|dumped| encode_base64(&dumped)),
-        tags: entry.content.tags().into_iter().flat_map(Tags::iter).map(String::from_utf8_lossy).collect(),
+        tags: tags(entry),
         expires_at_ms: entry.deadline,
     };
     serde_json::to_writer(out, &exported)

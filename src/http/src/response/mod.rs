@@ -13,7 +13,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{FillLease, ReadOk, WriteOk};
 use quorate_state::command::{Command, Rejection, Reply, Written};
 use quorate_state::map::Entry;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::etag;
 use crate::fill_lease::FILL;
@@ -43,7 +43,6 @@ pub(crate) struct NamespacedKey {
 pub(crate) struct ResponseMeta {
     group: GroupId,
     time_ms: u64,
-    #[serde(serialize_with = "serialize_consistency")]
     consistency: Consistency,
     #[serde(skip_serializing_if = "Option::is_none")]
     staleness_ms: Option<u64>,
@@ -114,7 +113,7 @@ impl ResponseMeta {
 
 pub(crate) fn freshness_headers(consistency: Consistency, staleness_ms: Option<u64>) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(HEADERS_INITIAL_CAPACITY);
-    headers.insert(CONSISTENCY, HeaderValue::from_static(consistency_name(consistency)));
+    headers.insert(CONSISTENCY, HeaderValue::from_static(consistency.name()));
     if let Some(staleness_ms) = staleness_ms {
         headers.insert(STALENESS_MS, HeaderValue::from(staleness_ms));
     }
@@ -296,18 +295,6 @@ fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {
         Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
     })?;
     Ok(text)
-}
-
-fn serialize_consistency<S: Serializer>(consistency: &Consistency, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(consistency_name(*consistency))
-}
-
-const fn consistency_name(consistency: Consistency) -> &'static str {
-    match consistency {
-        Consistency::Linearizable => "linearizable",
-        Consistency::Lease => "lease",
-        Consistency::Local => "local",
-    }
 }
 
 mod entry;
