@@ -43,22 +43,6 @@ pub(crate) enum BatchOperation {
     Write(NamespacedKey, Command),
 }
 
-impl BatchOperation {
-    fn as_read(&self) -> Option<(&NamespacedKey, Read)> {
-        match self {
-            Self::Read(target, read) => Some((target, read.clone())),
-            Self::Write(..) => None,
-        }
-    }
-
-    fn as_write(&self) -> Option<(&NamespacedKey, Command)> {
-        match self {
-            Self::Write(target, command) => Some((target, command.clone())),
-            Self::Read(..) => None,
-        }
-    }
-}
-
 /// The result of one successful operation of a batch request.
 #[derive(Serialize)]
 struct Item<'a> {
@@ -154,45 +138,34 @@ async fn run_all(
     operations: Vec<Result<BatchOperation>>,
     deadline: Instant,
 ) -> Result<Vec<Box<RawValue>>> {
+    let kind = |operation: &Result<BatchOperation>| operation.as_ref().ok().map(std::mem::discriminant);
     let mut results = Vec::with_capacity(operations.len());
     for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
-        match kind(&run[0]) {
-            OperationKind::Read => execute_reads(app, run, deadline, &mut results).await?,
-            OperationKind::Write => execute_writes(app, run, deadline, &mut results).await?,
-            OperationKind::Invalid => {
-                for error in run.iter().filter_map(|operation| operation.as_ref().err()) {
-                    results.push(problem(error)?);
-                }
+        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        for operation in run {
+            match operation {
+                Ok(BatchOperation::Read(target, read)) => reads.push((target, read.clone())),
+                Ok(BatchOperation::Write(target, command)) => writes.push((target, command.clone())),
+                Err(error) => results.push(problem(error)?),
             }
+        }
+        if !reads.is_empty() {
+            execute_reads(app, reads, deadline, &mut results).await?;
+        }
+        if !writes.is_empty() {
+            execute_writes(app, writes, deadline, &mut results).await?;
         }
     }
     Ok(results)
 }
 
-/// The kind shared by consecutive batch operations that are executed as one run.
-#[derive(PartialEq, Eq)]
-enum OperationKind {
-    Read,
-    Write,
-    Invalid,
-}
-
-fn kind(operation: &Result<BatchOperation>) -> OperationKind {
-    match operation {
-        Ok(BatchOperation::Read(..)) => OperationKind::Read,
-        Ok(BatchOperation::Write(..)) => OperationKind::Write,
-        Err(_) => OperationKind::Invalid,
-    }
-}
-
 async fn execute_reads(
     app: &AppState,
-    run: &[Result<BatchOperation>],
+    run: Vec<(&NamespacedKey, Read)>,
     deadline: Instant,
     results: &mut Vec<Box<RawValue>>,
 ) -> Result<()> {
-    let run = run.iter().flatten();
-    let (targets, reads): (Vec<_>, Vec<_>) = run.filter_map(BatchOperation::as_read).unzip();
+    let (targets, reads): (Vec<_>, Vec<_>) = run.into_iter().unzip();
     let found = app.node.read_many(reads, deadline).await;
     let mut budget = YieldBudget::start();
     for (target, found) in targets.into_iter().zip(found) {
@@ -212,12 +185,11 @@ async fn execute_reads(
 
 async fn execute_writes(
     app: &AppState,
-    run: &[Result<BatchOperation>],
+    run: Vec<(&NamespacedKey, Command)>,
     deadline: Instant,
     results: &mut Vec<Box<RawValue>>,
 ) -> Result<()> {
-    let run = run.iter().flatten();
-    let (targets, commands): (Vec<_>, Vec<_>) = run.filter_map(BatchOperation::as_write).unzip();
+    let (targets, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
     let result = app.node.write_many(&commands, deadline).await;
     let mut budget = YieldBudget::start();
     for ((target, command), result) in targets.into_iter().zip(&commands).zip(result) {
