@@ -85,9 +85,8 @@ impl CertificateAuthority {
         purpose: Purpose,
         validity: Validity,
     ) -> Result<Issued, CaError> {
-        let key = KeyPair::generate()?;
-        let certificate = self.sign(&key, name, hosts, purpose, validity)?;
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        let key = KeyPair::generate()?.serialize_pem();
+        Ok(Issued { certificate: self.renew(&key, name, hosts, purpose, validity)?, key })
     }
 
     /// Makes a new certificate for an existing key in PEM form. Returns only the certificate.
@@ -102,17 +101,7 @@ impl CertificateAuthority {
         purpose: Purpose,
         validity: Validity,
     ) -> Result<String, CaError> {
-        self.sign(&KeyPair::from_pem(key)?, name, hosts, purpose, validity)
-    }
-
-    fn sign(
-        &self,
-        key: &KeyPair,
-        name: &str,
-        hosts: &[String],
-        purpose: Purpose,
-        validity: Validity,
-    ) -> Result<String, CaError> {
+        let key = KeyPair::from_pem(key)?;
         let mut params = named(name, validity);
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.use_authority_key_identifier_extension = true;
@@ -121,7 +110,7 @@ impl CertificateAuthority {
             Purpose::Node => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        Ok(params.signed_by(key, &self.issuer)?.pem())
+        Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 }
 
