@@ -31,6 +31,7 @@ pub(crate) use self::handshake::AcceptError;
 pub use self::identity::Identity;
 pub use self::listener::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::metrics::Port;
+pub(crate) use self::stream::ByteStream;
 pub use self::stream::Stream;
 
 /// A connection whose handshake is done.

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "simulation")]
 use super::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
-use crate::tls::{AcceptError, Identity, Port, TlsStream};
+use crate::tls::{AcceptError, ByteStream, Identity, Port, TlsStream};
 
 /// The network on which the peer transport runs: TCP, TLS or simulated.
 #[derive(Debug, Clone, Default)]
@@ -134,6 +134,15 @@ impl PeerStream {
             Self::Simulated(_) => Ok(()),
         }
     }
+
+    fn inner(&mut self) -> Pin<&mut dyn ByteStream> {
+        match self {
+            Self::Tcp(tcp) => Pin::new(tcp),
+            Self::Tls(tls) => Pin::new(tls),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(stream) => Pin::new(stream),
+        }
+    }
 }
 
 impl AsyncRead for PeerStream {
@@ -142,40 +151,20 @@ impl AsyncRead for PeerStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
-            Self::Tls(tls) => Pin::new(tls).poll_read(cx, buffer),
-            #[cfg(feature = "simulation")]
-            Self::Simulated(stream) => Pin::new(stream).poll_read(cx, buffer),
-        }
+        self.get_mut().inner().poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for PeerStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(tcp) => Pin::new(tcp).poll_write(cx, bytes),
-            Self::Tls(tls) => Pin::new(tls).poll_write(cx, bytes),
-            #[cfg(feature = "simulation")]
-            Self::Simulated(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
+        self.get_mut().inner().poll_write(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(tcp) => Pin::new(tcp).poll_flush(cx),
-            Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
-            #[cfg(feature = "simulation")]
-            Self::Simulated(stream) => Pin::new(stream).poll_flush(cx),
-        }
+        self.get_mut().inner().poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Self::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
-            #[cfg(feature = "simulation")]
-            Self::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        self.get_mut().inner().poll_shutdown(cx)
     }
 }
