@@ -38,8 +38,6 @@ pub const RESP_READ_BYTES: usize = 16 << 10;
 /// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft
 /// log entry.
 pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_base::limits::BATCH_BYTES_TARGET - RESP_READ_BYTES;
-/// Bytes of values after which a batch of `GET`s releases the map's lock, so that writes can proceed.
-pub const RESP_IN_PLACE_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of unused buffers that a thread keeps, for its connections to share.
 pub const RESP_POOLED_BUFFERS_MAX: usize = 128;
 /// Largest unused buffer that a thread keeps, in bytes.
