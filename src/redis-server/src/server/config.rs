@@ -175,36 +175,24 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
                 "Unknown option or number of arguments for CONFIG SET - '{name}'"
             )));
         };
-        match *name {
-            SLOWER_THAN => changes.push(SettingChange::SlowerThan(
-                u64::try_from(parse_in_range(name, value, -1, i64::MAX)?).ok().map(Duration::from_micros),
-            )),
-            SLOWLOG_MAX_LEN => {
-                let max_len = parse_in_range(name, value, 0, SLOW_KEPT_MAX as i64)? as usize;
-                changes.push(SettingChange::SlowlogMaxLen(max_len));
-            }
-            TRACKED_MAX => {
-                let keys_max = parse_in_range(name, value, 1, TRACKED_KEYS_CEILING as i64)? as usize;
-                changes.push(SettingChange::TrackedMax(keys_max));
-            }
+        let in_range = |min, max| parse_in_range(name, value, min, max);
+        let text = String::from_utf8_lossy(value);
+        changes.push(match *name {
+            SLOWER_THAN => SettingChange::SlowerThan(
+                u64::try_from(in_range(-1, i64::MAX)?).ok().map(Duration::from_micros),
+            ),
+            SLOWLOG_MAX_LEN => SettingChange::SlowlogMaxLen(in_range(0, SLOW_KEPT_MAX as i64)? as usize),
+            TRACKED_MAX => SettingChange::TrackedMax(in_range(1, TRACKED_KEYS_CEILING as i64)? as usize),
             MAX_BYTES => {
                 let max =
                     parse_memory(value).ok_or_else(|| set_error(name, "argument must be a memory value"))?;
-                changes.push(SettingChange::MaxBytes(Some(max).filter(|max| *max > 0)));
+                SettingChange::MaxBytes(Some(max).filter(|max| *max > 0))
             }
-            POLICY => {
-                let policy =
-                    String::from_utf8_lossy(value).parse().map_err(|_| set_error(name, NO_POLICY))?;
-                changes.push(SettingChange::Policy(policy));
-            }
-            EVENTS => {
-                let letters =
-                    String::from_utf8_lossy(value).parse().map_err(|error| set_error(name, error))?;
-                changes.push(SettingChange::Events(letters));
-            }
-            _ if is_keyword(value, current) => {}
+            POLICY => SettingChange::Policy(text.parse().map_err(|_| set_error(name, NO_POLICY))?),
+            EVENTS => SettingChange::Events(text.parse().map_err(|error| set_error(name, error))?),
+            _ if is_keyword(value, current) => continue,
             _ => return Err(set_error(name, immutable_reason(name))),
-        }
+        });
     }
     Ok(changes)
 }
