@@ -51,6 +51,11 @@ pub fn is_keyword(arg: &[u8], keyword: &str) -> bool {
     arg.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
+/// Returns the meaning of the keyword that an argument equals, ignoring case.
+pub(super) fn one_of<T, const N: usize>(arg: &[u8], keywords: [(&str, T); N]) -> Option<T> {
+    keywords.into_iter().find(|(keyword, _)| is_keyword(arg, keyword)).map(|(_, meaning)| meaning)
+}
+
 pub(super) fn key(context: &Context, arg: &[u8]) -> Result<Key, Value> {
     Key::new(context.namespace, arg).map_err(Value::err)
 }

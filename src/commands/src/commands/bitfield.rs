@@ -6,7 +6,8 @@ use quorate_base::integer::parse_integer;
 use quorate_state::command::{BitField, Command, EditBitFields, FieldOp, Overflow};
 
 use super::args::{
-    PlanResult, above_value_max, at_least, integer, is_keyword, key, read_value, syntax_error, write_one,
+    PlanResult, above_value_max, at_least, integer, is_keyword, key, one_of, read_value, syntax_error,
+    write_one,
 };
 use super::bitmap::READ_BYTES_MAX;
 use super::collections::write_reply;
@@ -46,12 +47,8 @@ fn parse_field(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<BitField,
 }
 
 fn parse_overflow(arg: &[u8]) -> Result<Overflow, Value> {
-    match arg {
-        arg if is_keyword(arg, "wrap") => Ok(Overflow::Wrap),
-        arg if is_keyword(arg, "sat") => Ok(Overflow::Saturate),
-        arg if is_keyword(arg, "fail") => Ok(Overflow::Fail),
-        _ => Err(Value::err("Invalid OVERFLOW type specified")),
-    }
+    let modes = [("wrap", Overflow::Wrap), ("sat", Overflow::Saturate), ("fail", Overflow::Fail)];
+    one_of(arg, modes).ok_or_else(|| Value::err("Invalid OVERFLOW type specified"))
 }
 
 fn parse_ops(context: &Context, mut rest: &[Bytes]) -> Result<Vec<FieldOp>, Value> {

@@ -9,8 +9,8 @@ use quorate_state::command::{BitOp, BitOperator, Command, Reply};
 use quorate_state::map::IndexRange;
 
 use super::args::{
-    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, read_value, syntax_error,
-    write_one,
+    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, one_of, read_value,
+    syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 use crate::plan::Context;
@@ -60,11 +60,7 @@ enum Unit {
 
 impl Unit {
     fn parse(arg: &[u8]) -> Result<Self, Value> {
-        match arg {
-            arg if is_keyword(arg, "bit") => Ok(Self::Bit),
-            arg if is_keyword(arg, "byte") => Ok(Self::Byte),
-            _ => Err(syntax_error()),
-        }
+        one_of(arg, [("bit", Self::Bit), ("byte", Self::Byte)]).ok_or_else(syntax_error)
     }
 
     fn bits(self, range: Range<usize>) -> Range<usize> {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::args::{integer, is_keyword, syntax_error};
+use super::args::{integer, one_of, syntax_error};
 use crate::plan::Context;
 use crate::protocol::Value;
 
@@ -21,8 +21,7 @@ pub(super) enum ExpiryFormat {
 
 impl ExpiryFormat {
     pub(super) fn from_keyword(arg: &[u8]) -> Option<Self> {
-        let forms = [("ex", Self::Ex), ("px", Self::Px), ("exat", Self::ExAt), ("pxat", Self::PxAt)];
-        forms.into_iter().find(|(name, _)| is_keyword(arg, name)).map(|(_, form)| form)
+        one_of(arg, [("ex", Self::Ex), ("px", Self::Px), ("exat", Self::ExAt), ("pxat", Self::PxAt)])
     }
 
     /// Returns the Unix timestamp in ms, or `None` if it overflows 64 bits.

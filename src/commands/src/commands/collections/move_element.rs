@@ -7,7 +7,7 @@ use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, MoveElement, MoveMember, PushCommand};
 
 use super::super::args::{
-    PlanResult, at_least, exactly, is_keyword, key, syntax_error, unexpected_reply, value, write_one,
+    PlanResult, at_least, exactly, is_keyword, key, one_of, syntax_error, unexpected_reply, value, write_one,
 };
 use super::super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec, WRITE};
 use super::{call, plan, write_reply};
@@ -49,11 +49,7 @@ pub(super) fn rpoplpush(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn is_left(arg: &[u8]) -> Result<bool, Value> {
-    match arg {
-        arg if is_keyword(arg, "left") => Ok(true),
-        arg if is_keyword(arg, "right") => Ok(false),
-        _ => Err(syntax_error()),
-    }
+    one_of(arg, [("left", true), ("right", false)]).ok_or_else(syntax_error)
 }
 
 fn plan_move(context: &Context, [source, target]: [&Bytes; 2], pop: &str, push: &str) -> PlanResult {
@@ -76,11 +72,7 @@ pub(super) fn lmpop(context: &Context, args: &[Bytes]) -> PlanResult {
 pub(super) fn zmpop(context: &Context, args: &[Bytes]) -> PlanResult {
     let (keys, options) = split_numkeys(args)?;
     let (arg, options) = options.split_first().ok_or_else(syntax_error)?;
-    let pop = match arg {
-        arg if is_keyword(arg, "min") => "zpopmin",
-        arg if is_keyword(arg, "max") => "zpopmax",
-        _ => return Err(syntax_error()),
-    };
+    let pop = one_of(arg, [("min", "zpopmin"), ("max", "zpopmax")]).ok_or_else(syntax_error)?;
     pop_first_non_empty(context, keys, (pop, &[count_option(options)?]), key_with_elements)
 }
 

@@ -6,7 +6,7 @@ use quorate_state::command::StoreQuery;
 use quorate_state::map::ValuePart;
 use quorate_state::reply_budget::ReplyBudget;
 
-use super::super::args::{PlanResult, at_least, integer, is_keyword, syntax_error};
+use super::super::args::{PlanResult, at_least, integer, is_keyword, one_of, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::call;
 use super::move_element::split_numkeys;
@@ -73,12 +73,8 @@ impl CombineOptions {
                 }
                 arg if is_keyword(arg, "aggregate") && has_scores => {
                     let ([mode], after) = at_least(after).map_err(|_| syntax_error())?;
-                    options.combination.aggregate = match mode {
-                        mode if is_keyword(mode, "sum") => Aggregate::Sum,
-                        mode if is_keyword(mode, "min") => Aggregate::Min,
-                        mode if is_keyword(mode, "max") => Aggregate::Max,
-                        _ => return Err(syntax_error()),
-                    };
+                    let modes = [("sum", Aggregate::Sum), ("min", Aggregate::Min), ("max", Aggregate::Max)];
+                    options.combination.aggregate = one_of(mode, modes).ok_or_else(syntax_error)?;
                     after
                 }
                 _ => return Err(syntax_error()),
