@@ -49,12 +49,6 @@ pub(crate) fn ms(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct GetArgs {
-    #[command(flatten)]
-    key: KeyArgs,
-}
-
 /// The fields of an entry that this command needs. The value is kept verbatim, because parsing it would lose
 /// digits of large numbers and reject deeply nested values.
 #[derive(Debug, Default, Deserialize)]
@@ -69,8 +63,8 @@ struct PrintedEntry {
 pub(crate) const BASE64_PREFIX: &str = "base64:";
 
 /// Prints the value: text as it is, other JSON as JSON, and binary data in base64 unless `--output raw` is set.
-pub(crate) async fn get(mut session: ApiSession, args: GetArgs) -> Result<(), Failure> {
-    let request = args.key.request(Method::GET, session.consistency_query());
+pub(crate) async fn get(mut session: ApiSession, key: KeyArgs) -> Result<(), Failure> {
+    let request = key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;
     match session.output.format {
         Format::Json => session.output.json(&response.body)?,
@@ -224,12 +218,6 @@ pub(crate) async fn incr(mut session: ApiSession, args: IncrArgs) -> Result<(), 
     session.output.response(&response, || Ok(text(&response.read::<Counted>()?.value)))
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct TtlArgs {
-    #[command(flatten)]
-    key: KeyArgs,
-}
-
 #[derive(Debug, Deserialize)]
 struct TtlResponse {
     #[serde(default)]
@@ -237,8 +225,8 @@ struct TtlResponse {
 }
 
 /// Prints a key's remaining TTL (in ms with `--output raw`), or `never` if the key does not expire.
-pub(crate) async fn ttl(mut session: ApiSession, args: TtlArgs) -> Result<(), Failure> {
-    let request = args.key.request(Method::GET, session.consistency_query());
+pub(crate) async fn ttl(mut session: ApiSession, key: KeyArgs) -> Result<(), Failure> {
+    let request = key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;
     let raw = session.output.format == Format::Raw;
     session.output.response(&response, || Ok(render_ttl(response.read::<TtlResponse>()?.expires_in_ms, raw)))

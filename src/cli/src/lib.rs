@@ -71,7 +71,7 @@ enum Subcommands {
     /// Start a local cluster for experiments
     Demo(demo::DemoArgs),
     /// Print a key's value
-    Get(kv::GetArgs),
+    Get(kv::KeyArgs),
     /// Set a key
     Set(kv::SetArgs),
     /// Delete a key
@@ -96,7 +96,7 @@ enum Subcommands {
     /// Import keys from a Redis dump, a running Redis, another cluster, or JSON lines
     Import(quorate_import::ImportArgs),
     /// Print a key's remaining TTL
-    Ttl(kv::TtlArgs),
+    Ttl(kv::KeyArgs),
     /// Set a key's TTL
     Touch(kv::TouchArgs),
     /// Show the cluster: nodes, groups, health

@@ -14,7 +14,7 @@ use quorate_common::namespace::{
     EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
 };
 use quorate_util::redact::redact_url;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 const NAMESPACES: &str = "/v1/namespaces";
 
@@ -23,50 +23,7 @@ pub(crate) enum NamespaceCommand {
     /// List the namespaces
     List,
     /// Create a namespace or change its settings
-    Set {
-        /// Namespace name, or database number as for SELECT
-        namespace: String,
-        /// Give this name to an existing Redis database, with its keys and settings. Default: a new database
-        #[arg(long, value_name = "N", value_parser = numbered_database)]
-        db: Option<u16>,
-        /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu,
-        /// volatile-s3-fifo, or a Redis name such as noeviction or allkeys-lru
-        #[arg(long)]
-        eviction: Option<EvictionPolicy>,
-        /// Replication mode, which decides when writes are acknowledged
-        #[arg(long, value_name = "MODE")]
-        replication_mode: Option<ReplicationMode>,
-        /// Cluster-wide memory quota, such as 2GiB; 0: unlimited
-        #[arg(long, value_name = "SIZE", value_parser = memory_quota)]
-        memory_max: Option<u64>,
-        /// Cluster-wide quota in keys; 0: unlimited
-        #[arg(long, value_name = "N")]
-        keys_max: Option<u64>,
-        /// TTL of keys that are written without one, such as 1h; 0: they never expire
-        #[arg(long, value_name = "TIME", value_parser = milliseconds)]
-        default_ttl: Option<u64>,
-        /// Maximum TTL, such as 30d; 0: unlimited
-        #[arg(long, value_name = "TIME", value_parser = milliseconds)]
-        ttl_max: Option<u64>,
-        /// Shorten TTLs randomly by up to this percentage, so that keys do not all expire at once; at most 50
-        #[arg(long, value_name = "PERCENT")]
-        ttl_jitter: Option<u64>,
-        /// Remove keys that are unused for this long, such as 7d; 0: never
-        #[arg(long, value_name = "TIME", value_parser = milliseconds)]
-        idle_ttl: Option<u64>,
-        /// Rate limit in operations per second, per node; 0: unlimited
-        #[arg(long, value_name = "N")]
-        operations_per_second: Option<u64>,
-        /// Compress values of at least this size, such as 1KiB; 0: disabled
-        #[arg(long, value_name = "SIZE", value_parser = units::size)]
-        compress_min: Option<u64>,
-        /// Origin URL for read-through of missing keys, such as http://origin/{key}; empty: disabled
-        #[arg(long, value_name = "URL")]
-        loader: Option<String>,
-        /// Keyspace events to publish, as notify-keyspace-events flags such as KEx; empty: none
-        #[arg(long, value_name = "FLAGS")]
-        key_events: Option<KeyspaceEventFlags>,
-    },
+    Set(SetArgs),
     /// Delete a namespace with all its keys
     Delete {
         /// Namespace name
@@ -77,48 +34,56 @@ pub(crate) enum NamespaceCommand {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct SetArgs {
+    /// Namespace name, or database number as for SELECT
+    namespace: String,
+    /// Give this name to an existing Redis database, with its keys and settings. Default: a new database
+    #[arg(long, value_name = "N", value_parser = numbered_database)]
+    db: Option<u16>,
+    /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu,
+    /// volatile-s3-fifo, or a Redis name such as noeviction or allkeys-lru
+    #[arg(long)]
+    eviction: Option<EvictionPolicy>,
+    /// Replication mode, which decides when writes are acknowledged
+    #[arg(long, value_name = "MODE")]
+    replication_mode: Option<ReplicationMode>,
+    /// Cluster-wide memory quota, such as 2GiB; 0: unlimited
+    #[arg(long, value_name = "SIZE", value_parser = memory_quota)]
+    memory_max: Option<u64>,
+    /// Cluster-wide quota in keys; 0: unlimited
+    #[arg(long, value_name = "N")]
+    keys_max: Option<u64>,
+    /// TTL of keys that are written without one, such as 1h; 0: they never expire
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    default_ttl: Option<u64>,
+    /// Maximum TTL, such as 30d; 0: unlimited
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    ttl_max: Option<u64>,
+    /// Shorten TTLs randomly by up to this percentage, so that keys do not all expire at once; at most 50
+    #[arg(long, value_name = "PERCENT")]
+    ttl_jitter: Option<u64>,
+    /// Remove keys that are unused for this long, such as 7d; 0: never
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    idle_ttl: Option<u64>,
+    /// Rate limit in operations per second, per node; 0: unlimited
+    #[arg(long, value_name = "N")]
+    operations_per_second: Option<u64>,
+    /// Compress values of at least this size, such as 1KiB; 0: disabled
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    compress_min: Option<u64>,
+    /// Origin URL for read-through of missing keys, such as http://origin/{key}; empty: disabled
+    #[arg(long, value_name = "URL")]
+    loader: Option<String>,
+    /// Keyspace events to publish, as notify-keyspace-events flags such as KEx; empty: none
+    #[arg(long, value_name = "FLAGS")]
+    key_events: Option<KeyspaceEventFlags>,
+}
+
 pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Result<(), Failure> {
     match command {
         NamespaceCommand::List => list(session).await,
-        NamespaceCommand::Set {
-            namespace,
-            db,
-            eviction,
-            replication_mode,
-            memory_max,
-            keys_max,
-            default_ttl,
-            ttl_max,
-            ttl_jitter,
-            idle_ttl,
-            operations_per_second,
-            compress_min,
-            loader,
-            key_events,
-        } => {
-            // 0 and an empty URL clear a setting, which is `null` in a merge patch.
-            let limit = |number: Option<u64>| number.map(|number| json!((number > 0).then_some(number)));
-            let fields = [
-                ("db", db.map(Value::from)),
-                ("eviction", eviction.map(|policy| json!(policy))),
-                ("replication_mode", replication_mode.map(|mode| json!(mode))),
-                ("memory_max_bytes", limit(memory_max)),
-                ("keys_max", limit(keys_max)),
-                ("default_ttl_ms", limit(default_ttl)),
-                ("ttl_max_ms", limit(ttl_max)),
-                ("ttl_jitter_percent", limit(ttl_jitter)),
-                ("idle_ttl_ms", limit(idle_ttl)),
-                ("operations_per_second", limit(operations_per_second)),
-                ("compress_min_bytes", limit(compress_min)),
-                (
-                    "loader",
-                    loader.map(|url| if url.is_empty() { Value::Null } else { json!({ "url": url }) }),
-                ),
-                ("key_events", key_events.map(|flags| json!(flags))),
-            ];
-            let patch = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-            set(session, &namespace, patch.collect()).await
-        }
+        NamespaceCommand::Set(args) => set(session, args).await,
         NamespaceCommand::Delete { namespace, yes } => delete(session, &namespace, yes).await,
     }
 }
@@ -128,9 +93,28 @@ async fn list(mut session: ApiSession) -> Result<(), Failure> {
     session.output.response(&response, || Ok(table(&response.rows("namespaces")?)))
 }
 
-async fn set(mut session: ApiSession, name: &str, patch: Map<String, Value>) -> Result<(), Failure> {
-    let request = CliRequest::new(Method::PATCH, path(name), Subject::Cluster).json(&Value::Object(patch));
-    let response = session.client.call(request).await?;
+async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
+    // 0 and an empty URL clear a setting, which is `null` in a merge patch.
+    let limit = |number: Option<u64>| number.map(|number| json!((number > 0).then_some(number)));
+    let loader = |url: String| if url.is_empty() { Value::Null } else { json!({ "url": url }) };
+    let fields = [
+        ("db", args.db.map(Value::from)),
+        ("eviction", args.eviction.map(|policy| json!(policy))),
+        ("replication_mode", args.replication_mode.map(|mode| json!(mode))),
+        ("memory_max_bytes", limit(args.memory_max)),
+        ("keys_max", limit(args.keys_max)),
+        ("default_ttl_ms", limit(args.default_ttl)),
+        ("ttl_max_ms", limit(args.ttl_max)),
+        ("ttl_jitter_percent", limit(args.ttl_jitter)),
+        ("idle_ttl_ms", limit(args.idle_ttl)),
+        ("operations_per_second", limit(args.operations_per_second)),
+        ("compress_min_bytes", limit(args.compress_min)),
+        ("loader", args.loader.map(loader)),
+        ("key_events", args.key_events.map(|flags| json!(flags))),
+    ];
+    let patch = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let request = CliRequest::new(Method::PATCH, path(&args.namespace), Subject::Cluster);
+    let response = session.client.call(request.json(&Value::Object(patch.collect()))).await?;
     session.output.response(&response, || Ok(describe(&response.read()?)))
 }
 
