@@ -6,7 +6,7 @@ use quorate_base::slot::SLOTS;
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
-use super::{Finding, problems_or_passed};
+use super::Finding;
 use crate::capacity::node_memory;
 
 /// The number of entries that a replica may lag behind its leader without being reported.
@@ -46,25 +46,45 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Findin
     checks.into_iter().flatten().collect()
 }
 
+/// A check that reports every problem it finds, or else that it has passed.
+struct Check {
+    name: &'static str,
+    problems: Vec<Finding>,
+}
+
+impl Check {
+    fn new(name: &'static str) -> Self {
+        Self { name, problems: Vec::new() }
+    }
+
+    fn problem(&mut self, detail: String, hint: impl Into<String>) {
+        self.problems.push(Finding::problem(self.name, detail, hint));
+    }
+
+    fn or_passed(self, detail: impl Into<String>) -> Vec<Finding> {
+        if self.problems.is_empty() { vec![Finding::passed(self.name, detail)] } else { self.problems }
+    }
+}
+
 fn is_reachable(node: &&NodeView) -> bool {
     node.state != "down"
 }
 
 fn nodes_up(nodes: &[NodeView]) -> Vec<Finding> {
+    let mut check = Check::new("nodes");
     let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
-    let down = nodes.iter().filter(|node| !is_reachable(node)).map(|node| {
+    for NodeView { id, http, .. } in nodes.iter().filter(|node| !is_reachable(node)) {
         let hint = format!(
             "start the node; if its address has changed, pass another node's address in --seeds; \
-             if its machine is lost, run: quorate node remove {}, then add a node with a new id",
-            node.id
+             if its machine is lost, run: quorate node remove {id}, then add a node with a new id"
         );
-        Finding::problem("nodes", format!("node {} ({}) does not respond; {up}", node.id, node.http), hint)
-    });
-    problems_or_passed(down.collect(), "nodes", up.as_str())
+        check.problem(format!("node {id} ({http}) does not respond; {up}"), hint);
+    }
+    check.or_passed(up)
 }
 
 fn links(cluster: &ClusterView) -> Vec<Finding> {
-    let mut problems = Vec::new();
+    let mut check = Check::new("links");
     for (node, link) in cluster.impaired_links() {
         let fault =
             link.round_trip_ms.map_or("is broken".to_owned(), |ms| format!("has a round trip of {ms} ms"));
@@ -78,242 +98,189 @@ fn links(cluster: &ClusterView) -> Vec<Finding> {
         };
         let detail = format!("the link from node {} to node {} {fault}{route}", node.id, link.to);
         let hint = "check the network and the firewalls between the peer ports of these two nodes";
-        problems.push(Finding::problem("links", detail, hint));
+        check.problem(detail, hint);
     }
-    problems_or_passed(problems, "links", "no link between two running nodes is broken or slow")
+    check.or_passed("no link between two running nodes is broken or slow")
 }
 
 fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
-    let without = groups.iter().filter(|group| group.summary.leader.is_none()).map(|group| {
+    let mut check = Check::new("leaders");
+    for group in groups.iter().filter(|group| group.summary.leader.is_none()) {
         let voters = &group.summary.voters;
         let majority = voters.len() / 2 + 1;
         let hint = format!("{majority} of the nodes {voters:?} must be running and able to reach each other");
-        Finding::problem("leaders", format!("group {} has no leader", group.summary.id), hint)
-    });
-    let mut problems: Vec<Finding> = without.collect();
+        check.problem(format!("group {} has no leader", group.summary.id), hint);
+    }
     for node in &cluster.nodes {
         let missed = cluster.leaders_missed_by(node);
         if !missed.is_empty() {
             let detail = format!("node {} does not reach the leaders of groups {missed:?}", node.id);
-            problems.push(Finding::problem(
-                "leaders",
-                detail,
-                "send clients to other nodes, and repair this node's links",
-            ));
+            check.problem(detail, "send clients to other nodes, and repair this node's links");
         }
     }
     let served = cluster.health.slots_served;
-    if problems.is_empty() && served != u32::from(SLOTS) {
+    if check.problems.is_empty() && served != u32::from(SLOTS) {
         let detail = format!("{served} of {SLOTS} slots are served");
-        problems.push(Finding::problem(
-            "leaders",
-            detail,
-            "check again shortly; if it persists: quorate group list",
-        ));
+        check.problem(detail, "check again shortly; if it persists: quorate group list");
     }
-    problems_or_passed(problems, "leaders", format!("{0}/{0} groups have a leader", groups.len()))
+    check.or_passed(format!("{0}/{0} groups have a leader", groups.len()))
 }
 
 /// Finds groups that lose their quorum if one more voter fails. A single voter may be intentional.
 fn quorum(groups: &[GroupView]) -> Vec<Finding> {
-    let close = groups.iter().filter(|group| group.summary.leader.is_some()).filter_map(|group| {
+    let mut check = Check::new("quorum");
+    for group in groups.iter().filter(|group| group.summary.leader.is_some()) {
         let voters = &group.summary.voters;
         let healthy = |node: &u64| group.replicas.iter().any(|r| r.node == *node && r.healthy);
         let healthy_count = voters.iter().filter(|node| healthy(node)).count();
         let missing: Vec<&u64> = voters.iter().filter(|node| !healthy(node)).collect();
-        let one_loss = voters.len() > 1 && healthy_count <= voters.len() / 2 + 1 && !missing.is_empty();
-        one_loss.then(|| {
+        if voters.len() > 1 && healthy_count <= voters.len() / 2 + 1 && !missing.is_empty() {
             let detail = format!(
                 "group {}: {healthy_count} of {} voters are healthy; one more failure stops the group",
                 group.summary.id,
                 voters.len()
             );
-            Finding::problem(
-                "quorum",
-                detail,
-                format!("restart nodes {missing:?} before you stop any other node"),
-            )
-        })
-    });
-    let problems: Vec<Finding> = close.collect();
-    // Only a leader knows which voters are healthy. That a group has no leader has already been reported.
-    if problems.is_empty() && groups.iter().any(|group| group.summary.leader.is_none()) {
-        return problems;
+            check.problem(detail, format!("restart nodes {missing:?} before you stop any other node"));
+        }
     }
-    let alone = groups.iter().filter(|group| group.summary.voters.len() == 1).count();
-    let passed_detail = match alone {
+    // Only a leader knows which voters are healthy. That a group has no leader has already been reported.
+    if groups.iter().any(|group| group.summary.leader.is_none()) {
+        return check.problems;
+    }
+    check.or_passed(match groups.iter().filter(|group| group.summary.voters.len() == 1).count() {
         0 => "every group tolerates the failure of one voter".to_owned(),
-        _ => format!("{alone} groups have a single replica, so they do not tolerate a node failure"),
-    };
-    problems_or_passed(problems, "quorum", passed_detail)
+        alone => format!("{alone} groups have a single replica, so they do not tolerate a node failure"),
+    })
 }
 
 fn lag(groups: &[GroupView]) -> Vec<Finding> {
-    let behind = groups.iter().flat_map(|group| {
-        group.replicas.iter().filter(|replica| replica.lag > LAG_MAX).map(|replica| {
-            let detail = format!("node {} is {} entries behind in group {}", replica.node, replica.lag, group.summary.id);
+    let mut check = Check::new("lag");
+    for GroupView { summary, replicas, .. } in groups {
+        for replica in replicas.iter().filter(|replica| replica.lag > LAG_MAX) {
+            let detail =
+                format!("node {} is {} entries behind in group {}", replica.node, replica.lag, summary.id);
             let hint = "wait if the node has just started; otherwise check its network, and run `quorate doctor --data-dir DIR` on it";
-            Finding::problem("lag", detail, hint)
-        })
-    });
-    problems_or_passed(
-        behind.collect(),
-        "lag",
-        format!("no replica is more than {LAG_MAX} entries behind its leader"),
-    )
+            check.problem(detail, hint);
+        }
+    }
+    check.or_passed(format!("no replica is more than {LAG_MAX} entries behind its leader"))
 }
 
 fn disk(nodes: &[NodeView]) -> Vec<Finding> {
-    let short =
-        nodes.iter().filter(is_reachable).filter_map(|node| match (&node.disk_full, node.disk_free_bytes) {
-            (Some(reason), _) => {
-                let hint = "free space or enlarge the disk; writes resume automatically";
-                Some(Finding::problem("disk", format!("node {} refuses writes: {reason}", node.id), hint))
-            }
+    let mut check = Check::new("disk");
+    for node in nodes.iter().filter(is_reachable) {
+        let used = node.disk_bytes.unwrap_or(0);
+        if let Some(reason) = &node.disk_full {
+            let hint = "free space or enlarge the disk; writes resume automatically";
+            check.problem(format!("node {} refuses writes: {reason}", node.id), hint);
+        } else if let Some(free) = node.disk_free_bytes.filter(|&free| free < DISK_FREE_MIN.max(used)) {
             // A new snapshot is written next to the old one, so the disk needs as much free space as the data
             // already uses.
-            (None, Some(free)) if free < DISK_FREE_MIN.max(node.disk_bytes.unwrap_or(0)) => {
-                let used = format_bytes(node.disk_bytes.unwrap_or(0));
-                let detail = format!("node {} has {} free and uses {used}", node.id, format_bytes(free));
-                Some(Finding::problem(
-                    "disk",
-                    detail,
-                    "enlarge the disk, or move groups to other nodes, before it is full",
-                ))
-            }
-            _ => None,
-        });
-    problems_or_passed(short.collect(), "disk", "every node has enough free space")
+            let detail =
+                format!("node {} has {} free and uses {}", node.id, format_bytes(free), format_bytes(used));
+            check.problem(detail, "enlarge the disk, or move groups to other nodes, before it is full");
+        }
+    }
+    check.or_passed("every node has enough free space")
 }
 
 fn memory(nodes: &[NodeView]) -> Vec<Finding> {
-    let full = nodes.iter().filter(is_reachable).filter_map(|node| {
-        let (used, limit) = node.memory_bytes.zip(node.memory_max_bytes)?;
+    let mut check = Check::new("memory");
+    for node in nodes.iter().filter(is_reachable) {
+        let Some((used, limit)) = node.memory_bytes.zip(node.memory_max_bytes) else { continue };
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
-        (u128::from(used) * 100 > u128::from(limit) * u128::from(share_max)).then(|| {
+        if u128::from(used) * 100 > u128::from(limit) * u128::from(share_max) {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
             let hint = "let any key be evicted (quorate namespace set default --eviction allkeys-s3-fifo), raise --memory-max, \
                  or add a node and move groups; above the limit writes are refused";
-            Finding::problem("memory", detail, hint)
-        })
-    });
-    problems_or_passed(full.collect(), "memory", "every node has enough free memory, or evicts keys")
+            check.problem(detail, hint);
+        }
+    }
+    check.or_passed("every node has enough free memory, or evicts keys")
 }
 
 /// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
 fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
-    let entries = |node: &NodeView| {
-        let hosted =
-            groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node.id));
-        hosted.filter_map(|group| group.bytes).sum::<u64>()
-    };
-    let far = nodes.iter().filter(is_reachable).filter_map(|node| {
-        let (used, planned) = (node.memory_bytes?, node_memory(entries(node)));
-        (used > planned * PLANNED_FACTOR_MAX).then(|| {
-            let detail = format!(
-                "node {} uses {}, but the estimate for its keys is {}",
-                node.id,
-                format_bytes(used),
-                format_bytes(planned)
-            );
-            Finding::problem(
-                "plan",
-                detail,
-                "a backup or snapshot in progress retains old pages; if this persists, restart the node \
-                 and report a bug",
-            )
-        })
-    });
-    problems_or_passed(
-        far.collect(),
-        "plan",
-        "memory usage is consistent with the estimate of `quorate plan`",
-    )
+    let mut check = Check::new("plan");
+    for &NodeView { id, memory_bytes, .. } in nodes.iter().filter(is_reachable) {
+        let Some(used) = memory_bytes else { continue };
+        let hosted = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == id));
+        let planned = node_memory(hosted.filter_map(|group| group.bytes).sum());
+        if used > planned * PLANNED_FACTOR_MAX {
+            let [used, planned] = [used, planned].map(format_bytes);
+            let hint = "a backup or snapshot in progress retains old pages; if this persists, restart the node \
+                 and report a bug";
+            check.problem(format!("node {id} uses {used}, but the estimate for its keys is {planned}"), hint);
+        }
+    }
+    check.or_passed("memory usage is consistent with the estimate of `quorate plan`")
 }
 
 fn repair(nodes: &[NodeView]) -> Vec<Finding> {
-    let repairing = nodes.iter().filter(|node| !node.repairing.is_empty()).map(|node| {
+    let mut check = Check::new("repair");
+    for NodeView { id, repairing, .. } in nodes.iter().filter(|node| !node.repairing.is_empty()) {
         let detail = format!(
-            "node {} has corrupt snapshots of groups {:?}, and is waiting for replacements",
-            node.id, node.repairing
+            "node {id} has corrupt snapshots of groups {repairing:?}, and is waiting for replacements"
         );
-        Finding::problem(
-            "repair",
-            detail,
-            "the repair is automatic once a healthy replica is running; check the node's disk for \
-             faults",
-        )
-    });
-    let diverged = nodes.iter().filter(|node| !node.diverged.is_empty()).map(|node| {
-        let detail =
-            format!("node {} has acknowledged writes that groups {:?} have lost", node.id, node.diverged);
+        let hint =
+            "the repair is automatic once a healthy replica is running; check the node's disk for faults";
+        check.problem(detail, hint);
+    }
+    for NodeView { id, diverged, .. } in nodes.iter().filter(|node| !node.diverged.is_empty()) {
         let hint = "keep this node's data directory, which may be their last copy, and choose one of the two histories: \
                     see QuorateReplicaDiverged in docs/operations/runbook.md";
-        Finding::problem("repair", detail, hint)
-    });
-    problems_or_passed(repairing.chain(diverged).collect(), "repair", "no replica needs repair")
+        check.problem(format!("node {id} has acknowledged writes that groups {diverged:?} have lost"), hint);
+    }
+    check.or_passed("no replica needs repair")
 }
 
 fn versions(nodes: &[NodeView]) -> Vec<Finding> {
+    let mut check = Check::new("versions");
     let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
     let named = all.into_iter().collect::<Vec<_>>();
-    let problems = if named.len() > 1 {
-        let detail = format!("the nodes run different versions: {}", named.join(" and "));
-        vec![Finding::problem(
-            "versions",
-            detail,
-            "finish the rolling upgrade: restart one node at a time, and wait until it is ready",
-        )]
-    } else {
-        Vec::new()
-    };
-    problems_or_passed(problems, "versions", format!("all nodes run {}", named.join(", ")))
+    if named.len() > 1 {
+        let hint = "finish the rolling upgrade: restart one node at a time, and wait until it is ready";
+        check.problem(format!("the nodes run different versions: {}", named.join(" and ")), hint);
+    }
+    check.or_passed(format!("all nodes run {}", named.join(", ")))
 }
 
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
+    let mut check = Check::new("clocks");
     let clocks = nodes.iter().filter(is_reachable).filter_map(|node| Some((node.clock_ms?, node.id)));
     let clocks: Vec<(u64, u64)> = clocks.collect();
     let (Some(first), Some(last)) = (clocks.iter().min(), clocks.iter().max()) else {
-        return vec![Finding::passed("clocks", "no node reports its clock")];
+        return check.or_passed("no node reports its clock");
     };
     let apart = last.0 - first.0;
-    let problems = if apart > CLOCKS_APART_MAX_MS {
+    if apart > CLOCKS_APART_MAX_MS {
         let detail = format!("the clock of node {} is {apart} ms ahead of node {}'s", last.1, first.1);
-        vec![Finding::problem(
-            "clocks",
-            detail,
-            "synchronize the clocks with NTP, and verify with `chronyc tracking`",
-        )]
-    } else {
-        Vec::new()
-    };
-    problems_or_passed(problems, "clocks", format!("clock skew is at most {apart} ms"))
+        check.problem(detail, "synchronize the clocks with NTP, and verify with `chronyc tracking`");
+    }
+    check.or_passed(format!("clock skew is at most {apart} ms"))
 }
 
 /// Checks certificate expiry against each node's own clock, which is in the same response.
 fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
-    let all: Vec<(u64, i64)> = nodes
-        .iter()
-        .filter(is_reachable)
-        .filter_map(|node| {
-            let (at_ms, now_ms) = (node.certificate_expires_ms?, node.clock_ms?);
-            Some((node.id, (at_ms as i64).saturating_sub(now_ms as i64) / DAY_MS))
-        })
-        .collect();
-    let soon = all.iter().filter(|(_, days)| *days < CERTIFICATE_DAYS_MIN).map(|(node, days)| {
+    let mut check = Check::new("tls");
+    let days_left = |node: &NodeView| {
+        let (at_ms, now_ms) = (node.certificate_expires_ms?, node.clock_ms?);
+        Some((node.id, (at_ms as i64).saturating_sub(now_ms as i64) / DAY_MS))
+    };
+    let all: Vec<(u64, i64)> = nodes.iter().filter(is_reachable).filter_map(days_left).collect();
+    for (node, days) in all.iter().filter(|(_, days)| *days < CERTIFICATE_DAYS_MIN) {
         let detail = match days {
             ..=0 => format!("the certificate of node {node} has expired, or expires within a day"),
             days => format!("the certificate of node {node} expires in {days} days"),
         };
         let hint = "replace it, and the node reloads it automatically; for certificates from quorate tls init: \
              quorate tls renew DIR NAME";
-        Finding::problem("tls", detail, hint)
-    });
-    let passed_detail = match all.iter().map(|(_, days)| days).min() {
+        check.problem(detail, hint);
+    }
+    check.or_passed(match all.iter().map(|(_, days)| days).min() {
         Some(days) => format!("no certificate expires within {days} days"),
         None => "TLS is not enabled".to_owned(),
-    };
-    problems_or_passed(soon.collect(), "tls", passed_detail)
+    })
 }
 
 fn backups(cluster: &ClusterView) -> Finding {

@@ -45,14 +45,6 @@ impl Finding {
     }
 }
 
-fn problems_or_passed(
-    problems: Vec<Finding>,
-    check: &'static str,
-    passed_detail: impl Into<String>,
-) -> Vec<Finding> {
-    if problems.is_empty() { vec![Finding::passed(check, passed_detail)] } else { problems }
-}
-
 pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(), Failure> {
     let findings = match &args.data_dir {
         Some(dir) => host_checks::examine(dir),
