@@ -218,17 +218,15 @@ impl Mirror<'_> {
         only_gone: bool,
         deadline: Instant,
     ) -> Result<Vec<(Bytes, MirroredState)>> {
-        let (own, stamps) =
-            (self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+        let namespaces = self.namespace_ids(namespace).await?;
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
         let part = if only_gone { ValuePart::Metadata } else { ValuePart::UpTo(chunk_bytes() as u64) };
         let mut bytes = 0;
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
-            let found = self
-                .read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), part.clone(), deadline)
-                .await?;
+            let names = left.iter().map(|(key, _)| key);
+            let found = self.read_with_stamps(names, namespaces, part.clone(), deadline).await?;
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
                 let found = match pair {
@@ -264,19 +262,12 @@ impl Mirror<'_> {
         mut states: Vec<(Bytes, MirroredState)>,
         deadline: Instant,
     ) -> Result<MergeCounts> {
-        let (own, stamps) =
-            (self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+        let namespaces = self.namespace_ids(namespace).await?;
         self.ensure_namespace(CURSORS).await?;
         let (cluster, mut counts) = (self.own_cluster()?, MergeCounts::default());
         for _ in 0..MIRROR_TRIES_MAX {
-            let found = self
-                .read_with_stamps(
-                    states.iter().map(|(key, _)| key),
-                    (own, stamps),
-                    ValuePart::Metadata,
-                    deadline,
-                )
-                .await?;
+            let names = states.iter().map(|(key, _)| key);
+            let found = self.read_with_stamps(names, namespaces, ValuePart::Metadata, deadline).await?;
             let (mut tried, mut commands) = (Vec::new(), Vec::new());
             for (pair, (key, state)) in found.chunks(2).zip(states) {
                 let [Ok(entry), Ok(stamp)] = pair else {
@@ -292,7 +283,7 @@ impl Mirror<'_> {
                     }
                 };
                 let is_applied = change.is_some();
-                commands.push(command((own, stamps), &key, &found, (change, stamp))?);
+                commands.push(command(namespaces, &key, &found, (change, stamp))?);
                 tried.push((is_applied, (key, state)));
             }
             states = Vec::new();
@@ -320,6 +311,11 @@ impl Mirror<'_> {
             "concurrent writes kept changing some keys during the merge of \
             mirrored data; try again",
         ))
+    }
+
+    /// Returns the ids of a namespace and of the namespace of its stamps, which is created if necessary.
+    async fn namespace_ids(&self, namespace: &str) -> Result<(NamespaceId, NamespaceId)> {
+        Ok((self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?))
     }
 
     async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, Mirror, MirroredState, STAMPS, decide,
-    encode_states, in_namespace, malformed, no_result, read_states,
+    EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, Mirror, MirroredState, decide, encode_states,
+    in_namespace, malformed, no_result, read_states,
 };
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT};
 use crate::routing::Requests;
@@ -251,8 +251,7 @@ impl Mirror<'_> {
         deleted: Option<KnownDeletion>,
         deadline: Instant,
     ) -> Result<MirroredParts> {
-        let own = self.node.namespace(namespace)?;
-        let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
+        let (own, stamps) = self.namespace_ids(namespace).await?;
         let requests = self.node.inner.requests.clone();
         let stamp_key = in_namespace(stamps, key)?;
         let group = requests.router.group_of(stamp_key.slot())?;
@@ -308,8 +307,7 @@ impl Mirror<'_> {
         state: &MirroredState,
         deadline: Instant,
     ) -> Result<bool> {
-        let own = self.node.namespace(namespace)?;
-        let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
+        let (own, stamps) = self.namespace_ids(namespace).await?;
         let found =
             self.read_with_stamps(std::iter::once(key), (own, stamps), ValuePart::Metadata, deadline).await?;
         let found = found.into_iter().collect::<Result<Vec<ReadOk>>>()?;
