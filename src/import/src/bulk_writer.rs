@@ -233,15 +233,10 @@ impl KeySender {
         let keys_max =
             self.rate.map_or(usize::MAX, |rate| (rate / PACED_REQUESTS_PER_SECOND).max(1) as usize);
         for (body, count) in keys.bodies(keys_max) {
-            self.send(namespace, body, count, replaces).await?;
+            self.wait_for_capacity(count).await?;
+            let request = import_request(import_path(namespace, "", replaces), body);
+            self.in_flight.spawn(send_batch(self.client.clone(), request, count, self.acknowledged.clone()));
         }
-        Ok(())
-    }
-
-    async fn send(&mut self, namespace: &str, body: Bytes, keys: u64, replaces: bool) -> Result<(), Failure> {
-        self.wait_for_capacity(keys).await?;
-        let request = import_request(import_path(namespace, "", replaces), body);
-        self.in_flight.spawn(send_batch(self.client.clone(), request, keys, self.acknowledged.clone()));
         Ok(())
     }
 

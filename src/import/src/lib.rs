@@ -109,15 +109,7 @@ pub fn run(mut session: ApiSession, args: ImportArgs) -> LocalBoxFuture<'static,
     })
 }
 
-pub(crate) fn print_restore_result(
-    session: &mut ApiSession,
-    counts: SentCounts,
-    started: Instant,
-) -> Result<(), Failure> {
-    print_result(session, counts, false, None, started)
-}
-
-fn print_result(
+pub(crate) fn print_result(
     session: &mut ApiSession,
     counts: SentCounts,
     is_dry_run: bool,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
 use quorate_node::limits::DISK_RESERVE_SEGMENTS;
+use quorate_node::storage::free_bytes;
 use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
@@ -47,7 +48,7 @@ fn check_data_dir(dir: &Path) -> Vec<Finding> {
     match tempfile::NamedTempFile::new_in(dir) {
         Ok(mut file) => {
             let writable = Finding::passed("data-dir", format!("{name} is writable"));
-            vec![writable, sync(time_syncs(file.as_file_mut())), space(free(dir))]
+            vec![writable, sync(time_syncs(file.as_file_mut())), space(free_bytes(dir))]
         }
         Err(error) => {
             let remedy = "create it, owned by the user that runs the node: install -d -o USER -m 0750 DIR";
@@ -90,12 +91,6 @@ fn sync(took: io::Result<Vec<Duration>>) -> Finding {
         );
     }
     Finding::passed("fsync", detail)
-}
-
-/// Returns the number of bytes that are free for a process without privileges.
-fn free(dir: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(dir)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 fn space(free: io::Result<u64>) -> Finding {

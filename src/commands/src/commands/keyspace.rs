@@ -15,10 +15,10 @@ use crate::protocol::Value;
 pub(super) const COMMANDS: &[DataCommand] = &[
 Spec::new("generic", "scan", -2, READ, KeyPositions::NONE).docs("2.8.0", "O(1) per call, O(N) for all N keys", "Iterate over the keys.").differs("In MULTI or a script, not isolated from other clients. A cursor is valid on every node. On the cluster port, covers only the slots that this node leads.").planned_by(scan),
 Spec::new("generic", "keys", 2, READ, KeyPositions::NONE).docs("1.0.0", "O(N) for N keys", "Find all keys that match a pattern.").differs("Runs on one group after another. In MULTI or a script, not isolated from other clients. On the cluster port, covers only the slots that this node leads.").planned_by(keys),
-Spec::new("server", "dbsize", 1, READ_FAST, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Get the number of keys in the database.").differs("Runs on one group after another. In MULTI or a script, not isolated from other clients. On the cluster port, covers only the slots that this node leads.").planned_by(dbsize),
-Spec::new("generic", "randomkey", 1, READ, KeyPositions::NONE).docs("1.0.0", "O(1)", "Get a random key.").differs("In MULTI or a script, not isolated from other clients. On the cluster port, covers only the slots that this node leads.").planned_by(randomkey),
-Spec::new("server", "flushdb", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of the database.").differs("Runs on one group after another. In MULTI or a script, deletes at most 65,536 keys and 64 MiB. On the cluster port, covers only the slots that this node leads.").planned_by(flushdb),
-Spec::new("server", "flushall", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of every database.").differs("Runs on one group after another. In MULTI or a script, deletes at most 65,536 keys and 64 MiB. On the cluster port, covers only the slots that this node leads.").planned_by(flushall),
+Spec::new("server", "dbsize", 1, READ_FAST, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Get the number of keys in the database.").differs("Runs on one group after another. In MULTI or a script, not isolated from other clients. On the cluster port, covers only the slots that this node leads.").planned_by(|_, _| Ok(Plan::Keyspace(KeyspaceOp::Size))),
+Spec::new("generic", "randomkey", 1, READ, KeyPositions::NONE).docs("1.0.0", "O(1)", "Get a random key.").differs("In MULTI or a script, not isolated from other clients. On the cluster port, covers only the slots that this node leads.").planned_by(|_, _| Ok(Plan::Keyspace(KeyspaceOp::Random))),
+Spec::new("server", "flushdb", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of the database.").differs("Runs on one group after another. In MULTI or a script, deletes at most 65,536 keys and 64 MiB. On the cluster port, covers only the slots that this node leads.").planned_by(|_, args| flush(KeyspaceOp::Flush, args)),
+Spec::new("server", "flushall", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of every database.").differs("Runs on one group after another. In MULTI or a script, deletes at most 65,536 keys and 64 MiB. On the cluster port, covers only the slots that this node leads.").planned_by(|_, args| flush(KeyspaceOp::FlushAll, args)),
 ];
 
 pub(super) const SCAN_COUNT_DEFAULT: usize = 10;
@@ -83,22 +83,6 @@ fn to_value(key: &Key) -> Value {
 fn keys(_: &Context, args: &[Bytes]) -> PlanResult {
     let [pattern] = exactly(args)?;
     Ok(Plan::Keyspace(KeyspaceOp::Keys(Glob::new(pattern))))
-}
-
-fn dbsize(_: &Context, _: &[Bytes]) -> PlanResult {
-    Ok(Plan::Keyspace(KeyspaceOp::Size))
-}
-
-fn randomkey(_: &Context, _: &[Bytes]) -> PlanResult {
-    Ok(Plan::Keyspace(KeyspaceOp::Random))
-}
-
-fn flushdb(_: &Context, args: &[Bytes]) -> PlanResult {
-    flush(KeyspaceOp::Flush, args)
-}
-
-fn flushall(_: &Context, args: &[Bytes]) -> PlanResult {
-    flush(KeyspaceOp::FlushAll, args)
 }
 
 /// Plans `FLUSHDB` and `FLUSHALL`. With both `SYNC` and `ASYNC`, all keys are deleted before the reply is

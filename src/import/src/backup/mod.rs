@@ -39,7 +39,7 @@ use self::selection::BackupSelection;
 use crate::bulk_writer::KeySender;
 use crate::functions::load_library;
 use crate::limits::BACKUP_SCHEDULE_TIMEOUT;
-use crate::print_restore_result;
+use crate::print_result;
 use crate::target_reader::ImportTarget;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
@@ -357,8 +357,7 @@ async fn check(
             observe(&key.copied);
         }
     });
-    let count = checked.await.map_err(storage_failure)?;
-    Ok(count)
+    checked.await.map_err(storage_failure)
 }
 
 async fn restore(
@@ -413,7 +412,7 @@ async fn restore(
     counts.written -= deletes.written;
     counts.expired -= deletes.expired;
     counts.deleted = options.exact.then_some(deletes.written);
-    print_restore_result(&mut session, counts, started)
+    print_result(&mut session, counts, false, None, started)
 }
 
 /// Sends the keys of a backup that are in these namespaces.

@@ -123,11 +123,7 @@ impl MetadataStore {
 
     /// Replaces the metadata. Returns `false` if the condition is not met.
     pub async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
-        self.write_entry(key(), to_json(metadata)?, condition).await
-    }
-
-    pub(super) async fn write_entry(&self, key: Key, json: Vec<u8>, condition: Condition) -> Result<bool> {
-        self.write_value(key, json, Content::Json, condition).await
+        self.write_value(key(), to_json(metadata)?, Content::Json, condition).await
     }
 
     /// Writes a key that never expires. Returns `false` if the condition does not hold.

@@ -14,7 +14,7 @@ use quorate_net::auth::{
     Authenticator, NewToken, Rule, Secret, Token, TokenRegistry, TokenRegistryError, root_token,
 };
 use quorate_net::limits::TOKEN_SECRET_BYTES;
-use quorate_state::command::Condition;
+use quorate_state::command::{Condition, Content};
 use quorate_state::map::Lookup;
 use quorate_util::{clock, random};
 use tokio::time::sleep;
@@ -117,7 +117,7 @@ impl Tokens {
                 return Err(conflict("the token registry is too large; delete some tokens"));
             }
             let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
-            if self.metadata.write_entry(tokens_key(), json, condition).await? {
+            if self.metadata.write_value(tokens_key(), json, Content::Json, condition).await? {
                 if let Err(error) = self.confirm_tokens_once().await {
                     tracing::debug!(%error, "tokens updated, but the local copy could not be refreshed yet");
                 }
