@@ -14,7 +14,7 @@ use quorate_net::tls::Dialer;
 use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Exit, Failure, KeyName, Subject, failure_of};
+use crate::error::{Failure, KeyName, Subject, failure_of};
 
 /// The title of the failure when no endpoint accepted a connection.
 pub const UNREACHABLE: &str = "No node could be reached";
@@ -196,7 +196,7 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
             )
         }
         ClientError::NoResponse { .. } => {
-            Failure::new(Exit::Unavailable, "No response", detail).suggest_command("status")
+            Failure::unavailable("No response", detail).suggest_command("status")
         }
         ClientError::Unreachable { .. } => {
             let hint = match detail.contains("certificate") {
@@ -207,7 +207,7 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
                     "start a node with `quorate serve`, or pass the HTTP address of a running node with --endpoint"
                 }
             };
-            Failure::new(Exit::Unavailable, UNREACHABLE, detail).hint(hint)
+            Failure::unavailable(UNREACHABLE, detail).hint(hint)
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_util::redact::redact_urls_in;
 use serde_json::{Value, json};
 
 use crate::api_client::CliResponse;
-use crate::error::{Exit, Failure};
+use crate::error::Failure;
 use crate::text_format::plural;
 
 /// The format of warnings and notices. It is global because stderr is.
@@ -232,7 +232,7 @@ pub fn confirm(plan: &str) -> Result<(), Failure> {
     if matches!(input.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }
-    Err(Failure::new(Exit::Error, "Not confirmed", "nothing was changed"))
+    Err(Failure::error("Not confirmed", "nothing was changed"))
 }
 
 #[cfg(test)]

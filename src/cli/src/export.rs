@@ -65,7 +65,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
     let mut response = response.map_err(read_failed)?;
     let (mut reader, mut namespace) = (BackupReader::default(), None);
     let mut pages = PageReader::default();
-    let broken = |reason: String| Failure::new(Exit::Unavailable, "The export was interrupted", reason);
+    let broken = |reason: String| Failure::unavailable("The export was interrupted", reason);
     while let Some(chunk) = response.frame().await {
         let chunk = chunk.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
         reader.push(&chunk);
@@ -125,9 +125,8 @@ fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
 }
 
 fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(), Failure> {
-    let damaged = |error: &dyn std::fmt::Display| {
-        Failure::new(Exit::Error, "A stored value is corrupt", error.to_string())
-    };
+    let damaged =
+        |error: &dyn std::fmt::Display| Failure::error("A stored value is corrupt", error.to_string());
     let Some(entry) = copied.entry else { return Ok(()) };
     let entry = entry.decompressed().map_err(|error| damaged(&error))?;
     match format {

@@ -168,7 +168,7 @@ fn finish(session: &mut ApiSession, operation: &Operation) -> Result<(), Failure
         OperationState::Done if session.output.format == Format::Json => Ok(()),
         OperationState::Done => Ok(session.output.line(&format!("{kind}: {detail}"))?),
         OperationState::Failed => {
-            Err(Failure::new(Exit::Error, format!("{kind} failed"), detail).suggest_command("status"))
+            Err(Failure::error(format!("{kind} failed"), detail).suggest_command("status"))
         }
         OperationState::Running => {
             let detail = format!("operation {id} is still running: {detail}");

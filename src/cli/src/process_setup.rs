@@ -3,7 +3,7 @@
 use std::io;
 use std::thread::available_parallelism;
 
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_common::config::Config;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
@@ -24,7 +24,7 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
         return Ok(());
     }
     let detail = format!("process {parent} is not the parent of this one");
-    Err(Failure::new(Exit::Error, "The parent process has exited", detail))
+    Err(Failure::error("The parent process has exited", detail))
 }
 
 /// Raises the open file limit to its maximum, and lowers the connection limits until they leave enough descriptors for

@@ -105,7 +105,7 @@ impl RunningImport<'_, '_> {
         let (started, mut signals) = (Instant::now(), Signals::new()?);
         let result = tokio::select! {
             result = self.stop_writes_and_verify(feed, &max_lag, &mut report) => result,
-            () = signals.next() => Err(Failure::new(Exit::Error, "The cut-over was interrupted", "")),
+            () = signals.next() => Err(Failure::error( "The cut-over was interrupted", "")),
         };
         report.took_ms = started.elapsed().as_millis() as u64;
         let Err(mut failure) = result else { return Ok(report) };
@@ -165,8 +165,7 @@ impl RunningImport<'_, '_> {
             _ => None,
         };
         let missing = || {
-            Failure::new(
-                Exit::Error,
+            Failure::error(
                 "Cannot cut over",
                 format!("CONFIG GET {name} returned no value on the source Redis"),
             )

@@ -264,6 +264,6 @@ fn encode(operation: u8, namespace: &str, ids: &[KeyId], bytes_max: usize) -> Ve
 
 fn damaged(key: &str) -> Failure {
     let detail = format!("the key {key} in the namespace {IMPORTS} is malformed");
-    Failure::new(Exit::Error, "The record of an earlier import cannot be read", detail)
+    Failure::error("The record of an earlier import cannot be read", detail)
         .hint(format!("delete the namespace {IMPORTS}, then run the same command with --replace"))
 }

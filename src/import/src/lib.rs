@@ -314,7 +314,7 @@ fn invalid_keys(count: u64, first: &str) -> Failure {
     } else {
         format!("{count} keys cannot be imported")
     };
-    Failure::new(Exit::Error, title, first)
+    Failure::error(title, first)
         .outcome(Outcome::NotApplied)
         .hint("add --skip-invalid to import all other keys")
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cli_base::command_context::ApiSession;
-use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_base::output::{notice, warn_labelled};
 use quorate_cli_base::signals::Signals;
 use quorate_cli_base::text_format::plural;
@@ -274,12 +274,8 @@ impl RunningImport<'_, '_> {
                     "the import stayed at replication offset {} of {last} for {seconds} s",
                     offset.offset
                 );
-                Failure::new(
-                    Exit::Unavailable,
-                    "The replication stream from the source Redis stalled",
-                    detail,
-                )
-                .hint("run the same command again")
+                Failure::unavailable("The replication stream from the source Redis stalled", detail)
+                    .hint("run the same command again")
             })?;
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
 use quorate_cli_base::progress::{Counter, Progress, Unit};
 use quorate_commands::protocol::parse::{Limits, Parser};
@@ -140,16 +140,14 @@ impl ReplicationStream {
     pub(crate) fn take(&self) -> Result<PendingChanges, Failure> {
         match self.shared.end.lock().clone() {
             Some(StreamEnd::Disconnected(detail)) => {
-                return Err(Failure::new(
-                    Exit::Unavailable,
+                return Err(Failure::unavailable(
                     "The replication stream from the source Redis ended",
                     detail,
                 )
                 .hint("run the same command again to resume"));
             }
             Some(StreamEnd::UnknownKeys(detail)) => {
-                return Err(Failure::new(
-                    Exit::Error,
+                return Err(Failure::error(
                     "Cannot tell which keys a write on the source Redis changed",
                     detail,
                 )
@@ -181,7 +179,7 @@ impl ReplicationStream {
 
 fn psync_refused(reply: &str) -> Failure {
     let detail = format!("its reply to PSYNC was: {}", reply.trim_start_matches('-'));
-    Failure::new(Exit::Error, "The source Redis refused to replicate to the import", detail)
+    Failure::error("The source Redis refused to replicate to the import", detail)
         .hint("save a dump there and import that: redis-cli --rdb dump.rdb; quorate import dump.rdb")
 }
 

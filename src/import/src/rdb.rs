@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::progress::Counter;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
@@ -24,9 +24,8 @@ pub(crate) async fn for_each_item(
 ) -> Result<(), Failure> {
     let (mut file, mut reader, mut at_eof) =
         (bytes_read.reader(File::open(path)?), RdbReader::default(), false);
-    let damaged = |reason: String| {
-        Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {reason}", path.display()))
-    };
+    let damaged =
+        |reason: String| Failure::error("The dump cannot be read", format!("{}: {reason}", path.display()));
     loop {
         while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
             let is_end = item == RdbItem::End;

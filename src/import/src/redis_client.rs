@@ -5,7 +5,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_commands::protocol::encode;
 use quorate_net::tls::Dialer;
 use quorate_util::redact::{MASK, redact_url};
@@ -101,7 +101,7 @@ impl RedisAddress {
 
     pub(crate) async fn connect(&self) -> Result<RedisConnection, Failure> {
         let failed = |error: &dyn std::fmt::Display| {
-            Failure::new(Exit::Unavailable, "The Redis cannot be reached", format!("{self}: {error}"))
+            Failure::unavailable("The Redis cannot be reached", format!("{self}: {error}"))
         };
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         let tcp = TcpStream::connect((host, self.port)).await.map_err(|error| failed(&error))?;
@@ -246,7 +246,7 @@ pub(crate) fn command(arguments: &[&str]) -> Vec<Bytes> {
 }
 
 pub(crate) fn refused_by_redis(error: &str) -> Failure {
-    let failure = Failure::new(Exit::Error, "Redis returned an error", error);
+    let failure = Failure::error("Redis returned an error", error);
     if error.starts_with("WRONGPASS") || error.starts_with("NOAUTH") {
         return failure
             .hint(format!("set the password of Redis in {PASSWORD}, or in the URL, which takes precedence"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::{DumpError, RdbKey, RdbValue, load_libraries};
 use quorate_util::clock::wall_ms;
@@ -197,5 +197,5 @@ fn require_success(replies: &[RedisReply]) -> Result<(), Failure> {
 }
 
 fn unexpected(detail: impl Into<String>) -> Failure {
-    Failure::new(Exit::Error, "Unexpected reply from the Redis", detail)
+    Failure::error("Unexpected reply from the Redis", detail)
 }

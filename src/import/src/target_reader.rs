@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::HeaderName;
 use quorate_cli_base::api_client::read_failed;
-use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_client::{ApiRequest, Client, ClientError, decode_key, encode};
 use quorate_common::api_types::NamespaceView;
 use quorate_http::limits::SCAN_LIMIT_MAX;
@@ -99,11 +99,7 @@ impl ImportTarget {
             .await?
             .unwrap_or_default();
         if let Some(error) = replies.iter().find_map(|reply| reply["error"].as_str()) {
-            return Err(Failure::new(
-                Exit::Error,
-                "The function libraries of this cluster cannot be read",
-                error,
-            ));
+            return Err(Failure::error("The function libraries of this cluster cannot be read", error));
         }
         let dump = replies.last().and_then(|reply| BASE64.decode(reply["result"].as_str()?).ok());
         let dump = Bytes::from(dump.ok_or_else(|| unexpected("FUNCTION DUMP returned no payload"))?);
@@ -142,8 +138,7 @@ impl ImportTarget {
                     // The response is full, so the next request starts with this key.
                     Some(TOO_LARGE) => break,
                     _ => {
-                        return Err(Failure::new(
-                            Exit::Unavailable,
+                        return Err(Failure::unavailable(
                             "A key cannot be read from this cluster",
                             result["detail"].to_string(),
                         ));
@@ -188,5 +183,5 @@ impl TargetScan {
 }
 
 fn unexpected(detail: &str) -> Failure {
-    Failure::new(Exit::Error, "Unexpected response from the cluster", detail)
+    Failure::error("Unexpected response from the cluster", detail)
 }

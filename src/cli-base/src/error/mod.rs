@@ -116,6 +116,16 @@ impl Failure {
         }
     }
 
+    /// Returns a failure that has no more specific exit code.
+    pub fn error(title: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self::new(Exit::Error, title, detail)
+    }
+
+    /// Returns the failure for a cluster or a server that cannot serve the command now.
+    pub fn unavailable(title: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self::new(Exit::Unavailable, title, detail)
+    }
+
     /// Returns a failure that wrong arguments have caused.
     pub fn usage(title: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(Exit::Usage, title, detail)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::text_format::Table;
 use serde_json::{Value, json};
 
@@ -97,7 +97,7 @@ pub(super) fn died_early(plan: &DemoPlan, death: &NodeExit) -> Failure {
     let lines: Vec<&str> = text.lines().collect();
     let end = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n  ");
     let title = format!("Node {} stopped while starting ({})", death.id, death.describe());
-    Failure::new(Exit::Error, title, format!("the end of its log:\n  {end}"))
+    Failure::error(title, format!("the end of its log:\n  {end}"))
 }
 
 pub(super) fn not_ready(node: &NodePlan, waited: Duration) -> Failure {
@@ -106,7 +106,7 @@ pub(super) fn not_ready(node: &NodePlan, waited: Duration) -> Failure {
         "its log is {} (a temporary directory is removed; keep it with --data-dir)",
         node.log().display()
     );
-    Failure::new(Exit::Unavailable, title, detail)
+    Failure::unavailable(title, detail)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use quorate_base::NodeId;
-use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::text_format::plural;
 
 const NODES_DEFAULT: u16 = 3;
@@ -194,11 +194,13 @@ fn check_port(address: SocketAddr, id: NodeId, what: &str) -> Result<(), Failure
     let port = address.port();
     let title = format!("Port {port} is taken");
     let detail = format!("the {what} port of node {id}: {error}; stop what uses it or choose other ports");
-    Err(Failure::new(Exit::Error, title, detail))
+    Err(Failure::error(title, detail))
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_cli_base::error::Exit;
+
     use super::*;
 
     fn plan(dir: &Path, nodes: Option<u16>) -> Result<DemoPlan, Failure> {

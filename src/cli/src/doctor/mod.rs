@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use quorate_cli_base::api_client::{CliRequest, UNREACHABLE};
 use quorate_cli_base::command_context::ApiSession;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
 use quorate_common::api_types::GroupView;
 use serde::Serialize;
@@ -56,7 +56,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
         return Ok(());
     }
     let end = if problems == 1 { "" } else { "s" };
-    Err(Failure::new(Exit::Error, format!("{problems} problem{end} found"), ""))
+    Err(Failure::error(format!("{problems} problem{end} found"), ""))
 }
 
 async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
@@ -94,6 +94,8 @@ fn line(finding: &Finding) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_cli_base::error::Exit;
+
     use super::*;
 
     fn sample() -> [Finding; 2] {

@@ -239,7 +239,7 @@ fn record(event: &str, data: &str) -> Result<Record, Failure> {
 }
 
 fn kafka_failure(error: rskafka::client::error::Error) -> Failure {
-    Failure::new(Exit::Unavailable, "Kafka request failed", error.to_string())
+    Failure::unavailable("Kafka request failed", error.to_string())
 }
 
 #[cfg(test)]

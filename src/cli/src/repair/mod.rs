@@ -10,7 +10,7 @@ mod poison_removal;
 use std::path::PathBuf;
 
 use quorate_base::GroupId;
-use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::output::{Output, confirm_unless};
 use quorate_cli_base::text_format::Table;
 use quorate_cluster::recovery::OfflineNode;
@@ -140,7 +140,7 @@ fn render_lost(lost: anyhow::Result<Vec<(GroupId, String)>>) -> String {
 }
 
 fn failed(error: anyhow::Error) -> Failure {
-    Failure::new(Exit::Error, "The data directory was not repaired", format!("{error:#}"))
+    Failure::error("The data directory was not repaired", format!("{error:#}"))
 }
 
 fn verdict(lost: &LostNode) -> String {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use quorate_cli_base::error::{Exit, Failure, quote};
+use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::signals::Signals;
 use quorate_cluster::Starting;
 use quorate_cluster::recovery::lost_wal::LostLog;
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
     served.map_err(|error| {
-        let failure = Failure::new(Exit::Error, "The node stopped", format!("{error:#}"));
+        let failure = Failure::error("The node stopped", format!("{error:#}"));
         match error.chain().any(|cause| cause.is::<LostLog>()) {
             true => {
                 failure.hint(format!("quorate repair --data-dir {}", quote(&data_dir.display().to_string())))

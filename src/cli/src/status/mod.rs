@@ -5,7 +5,7 @@ mod watch;
 use quorate_base::slot::SLOTS;
 use quorate_cli_base::api_client::CliRequest;
 use quorate_cli_base::command_context::ApiSession;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::warn;
 use quorate_cli_base::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
@@ -48,12 +48,12 @@ fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
     let unserved = u32::from(SLOTS).saturating_sub(health.slots_served);
     if unserved > 0 {
         let title = format!("{unserved} of {SLOTS} slots are not served");
-        return Err(Failure::new(Exit::Unavailable, title, state).suggest_command("doctor"));
+        return Err(Failure::unavailable(title, state).suggest_command("doctor"));
     }
     if let Some(node) = cluster.nodes.iter().find(|node| !node.diverged.is_empty()) {
         let title =
             format!("node {} has acknowledged writes that groups {:?} have lost", node.id, node.diverged);
-        return Err(Failure::new(Exit::Unavailable, title, state).suggest_command("doctor"));
+        return Err(Failure::unavailable(title, state).suggest_command("doctor"));
     }
     let mut problems = Vec::new();
     for node in cluster.nodes.iter().filter(|node| !cluster.leaders_missed_by(node).is_empty()) {
@@ -157,6 +157,8 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use quorate_common::api_types::{HealthView, NodeSpec};
+
+    use quorate_cli_base::error::Exit;
 
     use super::*;
 

@@ -11,7 +11,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Output;
 use quorate_net::tls::ca::Validity;
 use quorate_util::clock::wall_ms;
@@ -114,5 +114,5 @@ fn hosts(name: &str, given: &[String]) -> Vec<String> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Error, "The certificate could not be created", error.to_string())
+    Failure::error("The certificate could not be created", error.to_string())
 }

@@ -1,6 +1,6 @@
 //! `quorate tls show`: prints what certificates contain.
 
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
 use quorate_net::tls::certificate::{Certificate, date};
 use quorate_util::clock::wall_ms;
@@ -13,9 +13,8 @@ pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     let mut all = Vec::new();
     for file in &args.files {
         let file_name = file.display().to_string();
-        let found = Certificate::all(read(file)?.as_bytes()).map_err(|error| {
-            Failure::new(Exit::Error, "Invalid certificate", format!("{file_name}: {error}"))
-        })?;
+        let found = Certificate::all(read(file)?.as_bytes())
+            .map_err(|error| Failure::error("Invalid certificate", format!("{file_name}: {error}")))?;
         all.extend(found.into_iter().map(|certificate| (file_name.clone(), certificate)));
     }
     let now_s = (wall_ms() / 1000) as i64;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_base::key::LOCK_PREFIX;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_cli_base::api_client::write_failed;
-use quorate_cli_base::error::{Exit, Failure};
+use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::{Table, plural};
@@ -153,7 +153,7 @@ impl ExactRestore<'_> {
                          time with -n, and use -n {number} only to replace the keys of that namespace",
                         view.name
                     );
-                    return Err(Failure::new(Exit::Error, "The backup was not restored", detail));
+                    return Err(Failure::error("The backup was not restored", detail));
                 }
             }
             if !sources.is_empty() {

@@ -448,7 +448,7 @@ async fn write_keys(
 
 fn library_code(library: &SavedLibrary) -> Result<Vec<u8>, Failure> {
     BASE64_STANDARD.decode(&library.code).map_err(|error| {
-        Failure::new(Exit::Error, "The backup cannot be used", format!("invalid function library: {error}"))
+        Failure::error("The backup cannot be used", format!("invalid function library: {error}"))
     })
 }
 
@@ -574,14 +574,10 @@ pub(crate) async fn create_namespaces(
 
 fn storage_failure(failure: BackupStorageError) -> Failure {
     match failure {
-        BackupStorageError::Storage(reason) => {
-            Failure::new(Exit::Error, "The backup location is not usable", reason)
-        }
+        BackupStorageError::Storage(reason) => Failure::error("The backup location is not usable", reason),
         BackupStorageError::Damaged { .. } => {
-            Failure::new(Exit::Error, "The backup cannot be used", failure.to_string())
+            Failure::error("The backup cannot be used", failure.to_string())
         }
-        BackupStorageError::Cluster(reason) => {
-            Failure::new(Exit::Unavailable, "The backup was not taken", reason)
-        }
+        BackupStorageError::Cluster(reason) => Failure::unavailable("The backup was not taken", reason),
     }
 }

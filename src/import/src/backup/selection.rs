@@ -46,7 +46,7 @@ impl BackupSelection {
             "{name} has a damaged header: {reason}. Add the name of another backup from \
              `quorate backup list LOCATION`, or remove the damaged file"
         );
-        Err(Failure::new(Exit::Error, "The backup cannot be used", detail))
+        Err(Failure::error("The backup cannot be used", detail))
     }
 
     fn last_match<'a>(&self, all: &'a [StoredBackup]) -> Option<&'a StoredBackup> {
