@@ -65,12 +65,10 @@ pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) 
         }
     };
     let response = session.client.call(request).await?;
-    let text = match command {
-        _ if session.output.format == Format::Json => return Ok(session.output.json(&response.body)?),
-        OperationCommand::List => listed(&response.rows("operations")?, wall_ms()),
-        OperationCommand::Cancel { id } => format!("operation {id} is cancelled"),
-    };
-    Ok(session.output.line(&text)?)
+    session.output.response(&response, || match command {
+        OperationCommand::List => Ok(listed(&response.rows("operations")?, wall_ms())),
+        OperationCommand::Cancel { id } => Ok(format!("operation {id} is cancelled")),
+    })
 }
 
 fn listed(operations: &[Operation], now_ms: u64) -> String {

@@ -7,7 +7,7 @@ use hyper::Method;
 use quorate_cli_base::api_client::CliRequest;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Exit, Failure, Subject};
-use quorate_cli_base::output::{Format, confirm_unless, warn};
+use quorate_cli_base::output::{confirm_unless, warn};
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::{Table, format_optional, ids, plural};
 use quorate_common::api_types::{ClusterView, GroupSummary, MoveView, RebalanceView};
@@ -81,16 +81,14 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
         RebalanceCommand::Resume => pause(false),
     };
     let response = session.client.call(request).await?;
-    let text = match command {
-        _ if session.output.format == Format::Json => return Ok(session.output.json(&response.body)?),
+    session.output.response(&response, || match command {
         RebalanceCommand::Status => {
             let view: RebalanceView = response.read()?;
-            format!("Replication factor: {}\n{}", view.replication_factor, render(&view))
+            Ok(format!("Replication factor: {}\n{}", view.replication_factor, render(&view)))
         }
-        RebalanceCommand::Pause => state(true).to_owned(),
-        RebalanceCommand::Resume => state(false).to_owned(),
-    };
-    Ok(session.output.line(&text)?)
+        RebalanceCommand::Pause => Ok(state(true).to_owned()),
+        RebalanceCommand::Resume => Ok(state(false).to_owned()),
+    })
 }
 
 async fn set_replication_factor(session: &ApiSession, factor: usize, yes: bool) -> Result<(), Failure> {

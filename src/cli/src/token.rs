@@ -7,7 +7,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_cli_base::api_client::CliRequest;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Exit, Failure, Subject};
-use quorate_cli_base::output::{Format, confirm, needs_confirmation, print_if_terminal};
+use quorate_cli_base::output::{confirm, needs_confirmation, print_if_terminal};
 use quorate_cli_base::text_format::Table;
 use quorate_common::api_types::TokenView;
 use quorate_common::config::units;
@@ -76,12 +76,11 @@ struct Created {
 async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(), Failure> {
     let request = CliRequest::new(Method::POST, TOKENS, Subject::Cluster).json(body);
     let response = session.client.call(request).await?;
-    if session.output.format == Format::Json {
-        return Ok(session.output.json(&response.body)?);
-    }
-    let Created { id, token } = response.read()?;
-    print_if_terminal(&format!("token {id}: save the following secret, it is not shown again"));
-    Ok(session.output.line(&token)?)
+    session.output.response(&response, || {
+        let Created { id, token } = response.read()?;
+        print_if_terminal(&format!("token {id}: save the following secret, it is not shown again"));
+        Ok(token)
+    })
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {

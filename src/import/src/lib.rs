@@ -116,18 +116,10 @@ pub(crate) fn print_result(
     cut_over: Option<CutOverReport>,
     started: Instant,
 ) -> Result<(), Failure> {
-    if session.output.format == Format::Json {
-        let mut result = json!(counts);
-        if is_dry_run {
-            result["dry_run"] = true.into();
-        }
-        if let Some(report) = cut_over {
-            result["cut_over"] = json!(report);
-        }
-        return Ok(session.output.json(result.to_string().as_bytes())?);
-    }
+    let mut result = json!(counts);
     let SentCounts { written, existing, expired, skipped, deleted } = counts;
     let mut text = if is_dry_run {
+        result["dry_run"] = true.into();
         format!("dry run: {} would be written", plural(written, "key"))
     } else {
         format!("{} written", plural(written, "key"))
@@ -145,8 +137,9 @@ pub(crate) fn print_result(
     text += &format!(", in {:.1} s", started.elapsed().as_secs_f64());
     if let Some(report) = cut_over {
         text += &format!("\n{report}");
+        result["cut_over"] = json!(report);
     }
-    Ok(session.output.line(&text)?)
+    Ok(session.output.result(&text, &result)?)
 }
 
 impl Importer<'_> {

@@ -237,17 +237,10 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
         warn("There is no full backup of this cluster yet, so this one is a full backup.");
     }
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
-    if session.output.format == Format::Json {
-        let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
-        return Ok(session.output.json(summary.to_string().as_bytes())?);
-    }
+    let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
     let took = started.elapsed().as_secs_f64();
-    Ok(session.output.line(&format!(
-        "{}: {}, {}, in {took:.1} s",
-        saved.name,
-        plural(saved.keys, "key"),
-        format_bytes(saved.bytes)
-    ))?)
+    let (keys, size) = (plural(saved.keys, "key"), format_bytes(saved.bytes));
+    Ok(session.output.result(&format!("{}: {keys}, {size}, in {took:.1} s", saved.name), &summary)?)
 }
 
 /// Takes a backup, which is incremental if `since` names a full backup.
@@ -288,14 +281,11 @@ fn warn_about_damaged(damaged: &[DamagedBackup]) {
 async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Failure> {
     let (backups, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
     warn_about_damaged(&damaged);
-    if session.output.format == Format::Json {
-        let row = |backup: &StoredBackup| {
-            json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
+    let row = |backup: &StoredBackup| {
+        json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
                     "id": backup.head.id, "based_on": backup.head.based_on, "cluster_id": backup.head.cluster_id })
-        };
-        let rows: Vec<_> = backups.iter().map(row).collect();
-        return Ok(session.output.json(json!(rows).to_string().as_bytes())?);
-    }
+    };
+
     let mut table = Table::new(&["NAME", "SIZE", "CLUSTER", "NEEDS"]);
     for backup in &backups {
         let base = backup.head.based_on.as_ref().map_or("-".to_owned(), |id| {
@@ -309,7 +299,7 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
             base,
         ]);
     }
-    Ok(session.output.line(&table.render())?)
+    Ok(session.output.result(&table.render(), &backups.iter().map(row).collect())?)
 }
 
 /// Opens the selected backup. Also returns its name. `target` is the cluster that a restore writes to.
