@@ -221,53 +221,46 @@ impl Status {
     /// Returns whether this node can serve, with the result of each check.
     pub fn ready(&self) -> ReadyView {
         let groups = self.storage.replicas.all();
-        let check = |name: &str, ok, detail: String| ReadyCheck { name: name.into(), ok, detail };
+        let check = |name: &str, problem: Option<String>, otherwise: &str| ReadyCheck {
+            name: name.into(),
+            ok: problem.is_none(),
+            detail: problem.unwrap_or_else(|| otherwise.to_owned()),
+        };
         let check_groups = |name: &str, test: &dyn Fn(&Group) -> bool| {
             let failing: Vec<u32> =
                 groups.iter().filter(|group| !test(group)).map(|group| group.id()).collect();
-            let detail =
-                if failing.is_empty() { "all groups".to_owned() } else { format!("not {failing:?}") };
-            check(name, failing.is_empty(), detail)
+            check(name, (!failing.is_empty()).then(|| format!("not {failing:?}")), "all groups")
         };
         let mut leaders = check_groups("leaders", &|group| group.status().leader().is_some());
         if leaders.ok && self.availability.is_unavailable() {
-            leaders =
-                check("leaders", false, "no leader of a data group is reachable and can commit".to_owned());
+            leaders.ok = false;
+            leaders.detail = "no leader of a data group is reachable and can commit".to_owned();
         }
         let caught_up = check_groups("caught-up", &|group| group.status().caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
-        let has_joined = self.metadata.get().is_some();
-        let joined_detail = if has_joined { "in a cluster".to_owned() } else { self.storage.describe_wait() };
+        let waiting = self.metadata.get().is_none().then(|| self.storage.describe_wait());
         let disk = self.disk_check();
         let replicas = &self.storage.replicas;
         let closed =
             replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
         let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
-        let tasks = self.tasks_check(&groups);
+        let tasks = self.dead_tasks(&groups);
         let checks = vec![
-            check("joined", has_joined, joined_detail),
+            check("joined", waiting, "in a cluster"),
             leaders,
             caught_up,
             slots,
-            check(
-                "repair",
-                repairs.is_empty(),
-                if repairs.is_empty() { "nothing to repair".to_owned() } else { repairs.join("; ") },
-            ),
-            check("disk", disk.is_ok(), disk.err().unwrap_or_else(|| "writable".to_owned())),
-            check("tasks", tasks.is_ok(), tasks.err().unwrap_or_else(|| "all running".to_owned())),
-            check(
-                "drain",
-                !self.storage.is_draining(),
-                if self.storage.is_draining() { "the node is stopping" } else { "not stopping" }.into(),
-            ),
+            check("repair", (!repairs.is_empty()).then(|| repairs.join("; ")), "nothing to repair"),
+            check("disk", disk.err(), "writable"),
+            check("tasks", tasks, "all running"),
+            check("drain", self.storage.is_draining().then(|| "the node is stopping".into()), "not stopping"),
         ];
         ReadyView { ready: checks.iter().all(|check| check.ok), checks }
     }
 
-    /// Fails with the names of the essential tasks that have died.
-    fn tasks_check(&self, groups: &[Arc<Group>]) -> std::result::Result<(), String> {
+    /// Describes the essential tasks that have died, if there are any.
+    fn dead_tasks(&self, groups: &[Arc<Group>]) -> Option<String> {
         let mut dead: Vec<String> =
             self.storage.transport.task_monitor().dead().into_iter().map(String::from).collect();
         for group in groups {
@@ -275,11 +268,7 @@ impl Status {
                 dead.push(format!("{task} of group {}", group.id()));
             }
         }
-        if dead.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("not running: {}; restart the node", dead.join(", ")))
-        }
+        (!dead.is_empty()).then(|| format!("not running: {}; restart the node", dead.join(", ")))
     }
 
     fn disk_check(&self) -> std::result::Result<(), String> {
