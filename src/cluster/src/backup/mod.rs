@@ -24,7 +24,7 @@ use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{LeadershipProof, ReadIndexError, wire};
+use quorate_group::{Group, LeadershipProof, ReadIndexError, wire};
 use quorate_node::Node;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
 use quorate_node::meta_group::functions::Functions;
@@ -223,6 +223,15 @@ impl Backups {
         Ok(ClusterCheckpoint { backups: self.clone(), groups, views })
     }
 
+    /// Returns this node's replica of a group, once a quorum has confirmed that it leads.
+    async fn confirmed_leader(&self, group: GroupId) -> Result<Arc<Group>> {
+        let replica = self.storage.replica(group)?;
+        let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
+        let confirmed = replica.reads().confirm(LeadershipProof::Quorum, deadline).await;
+        confirmed.map_err(|error| not_leader_error(group, error))?;
+        Ok(replica)
+    }
+
     /// Checkpoints a group that this node leads.
     pub(crate) async fn checkpoint_local(
         &self,
@@ -230,12 +239,7 @@ impl Backups {
         id: u64,
         base_versions: Vec<SavedSlots>,
     ) -> Result<CheckpointInfo> {
-        let replica = self.storage.replica(group)?;
-        replica
-            .reads()
-            .confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT)
-            .await
-            .map_err(|error| not_leader_error(group, error))?;
+        let replica = self.confirmed_leader(group).await?;
         let map = replica.map().read().frozen_view();
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
@@ -258,12 +262,7 @@ impl Backups {
     /// Returns whether a group that this node leads has no undecided cross-group transaction, and has
     /// committed none since `version`.
     pub(crate) async fn is_settled_since(&self, group: GroupId, version: u64) -> Result<bool> {
-        let replica = self.storage.replica(group)?;
-        replica
-            .reads()
-            .confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT)
-            .await
-            .map_err(|error| not_leader_error(group, error))?;
+        let replica = self.confirmed_leader(group).await?;
         let map = replica.map().read();
         Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
     }
