@@ -82,8 +82,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
-    let keys = read_keys(Decoder::new(body))
-        .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
+    let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
     let prepare = |copied: CopiedKey| {
         // Only memory limits a collection.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
@@ -104,8 +103,7 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
-    let mut chunk =
-        ImportChunk::decode(body).map_err(|error| bad_request(format!("invalid import data: {error}")))?;
+    let mut chunk = ImportChunk::decode(body).map_err(invalid_import)?;
     check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
     chunk.key = into_namespace(chunk.key, namespace)?;
     respond(app.node.import_chunk(chunk, replaces, deadline).await?, values_max)
@@ -117,14 +115,10 @@ pub(crate) async fn import_functions(State(app): State<AppState>, request: Reque
     let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
     let caller = auth::caller(&app.node, request.extensions())?;
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
-    let function = function_command(Decoder::new(body))
-        .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
+    let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
-    let redis = app
-        .node
-        .resp_bridge()
-        .redis()
-        .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
+    let redis = app.node.resp_bridge().redis();
+    let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     // A transaction, so that a refused `SELECT` cannot send the library to another database.
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
@@ -168,10 +162,8 @@ fn into_namespace(copied: CopiedKey, namespace: NamespaceId) -> Result<CopiedKey
         return Ok(copied);
     }
     let key = Key::new(namespace, copied.key.user_key());
-    Ok(CopiedKey {
-        key: key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?,
-        ..copied
-    })
+    let key = key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
+    Ok(CopiedKey { key, ..copied })
 }
 
 fn respond(ImportCounts { written, existing }: ImportCounts, values_max: usize) -> ApiResult {
@@ -182,6 +174,10 @@ fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
     let keys = copied_keys(&mut input)?;
     keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.validate())?;
     input.finish().map(|()| keys)
+}
+
+fn invalid_import(error: DecodeError) -> Error {
+    bad_request(format!("invalid import data: {error}"))
 }
 
 #[cfg(test)]

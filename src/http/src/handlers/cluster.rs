@@ -5,8 +5,7 @@ use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::NodeId;
 use quorate_common::api_types::{NodeSpec, NodeView};
-use quorate_common::error::Error;
-use quorate_util::outcome::Outcome;
+use quorate_node::errors::partly_applied;
 use serde::{Deserialize, Serialize};
 
 use super::operations::{self, AdminRequest};
@@ -79,7 +78,7 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
     let InitBody { peers } = if text.is_empty() { InitBody::default() } else { request_body::object(&text)? };
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
     let view = admin.with_deadline(app.node.status().cluster()).await;
-    let cluster_id = view.map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?.cluster_id;
+    let cluster_id = view.map_err(partly_applied)?.cluster_id;
     Ok(Json(InitResponse { created, cluster_id }).into_response())
 }
 

@@ -7,7 +7,7 @@ use axum::response::IntoResponse;
 use quorate_cluster::Starting;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_util::outcome::Outcome;
+use quorate_node::errors::nothing_written;
 
 use crate::AppState;
 use crate::middleware::auth;
@@ -46,8 +46,7 @@ pub(crate) async fn readyz_starting(State(starting): State<Starting>, request: R
 
 /// Rejects a request to any endpoint that is unavailable while the node is starting.
 pub(crate) async fn starting(State(starting): State<Starting>) -> ApiError {
-    let view = starting.ready();
-    Error { outcome: Some(Outcome::NotApplied), ..not_ready(&view) }.into()
+    nothing_written(not_ready(&starting.ready())).into()
 }
 
 fn readiness(verbose: bool, view: &ReadyView) -> ApiResult {

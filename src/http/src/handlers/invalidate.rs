@@ -43,11 +43,9 @@ pub(crate) struct InvalidatedBody {
 }
 
 pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let InvalidateBody { ns, tags, prefix } = request_body::object(&text)?;
+    let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    let caller = auth::caller(&app.node, request.extensions())?;
+    let InvalidateBody { ns, tags, prefix } = request_body::read_object(&app, request, deadline).await?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
         let detail =

@@ -6,10 +6,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::errors::nothing_written;
 use quorate_node::{FillLease, Read, ReadOk};
 use quorate_state::command::{Condition, Content, Expiry, Tags};
 use quorate_state::map::{Entry, ValuePart};
-use quorate_util::outcome::Outcome;
 
 use crate::collections::CollectionView;
 use crate::key_request::{KeyRequest, ReadOutcome, read_key};
@@ -59,10 +59,8 @@ async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condi
         let detail = "keep_tags requires an If-Match header with the key's current version (its ETag)";
         return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
     };
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
-    let read = Read { key: key_request.target.key.clone(), consistency, max_staleness: None, part };
-    let found = app.node.read(read, key_request.deadline).await;
-    let found = found.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })?;
+    let read = Read::new(key_request.target.key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+    let found = app.node.read(read, key_request.deadline).await.map_err(nothing_written)?;
     let entry = found.entry.filter(|entry| entry.version == version);
     Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
