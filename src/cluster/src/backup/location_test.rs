@@ -3,7 +3,6 @@
 //! The node that receives the schedule writes a file. Every node then writes, lists and deletes a file of its
 //! own, and reads the first one, which shows that all of them use the same directory or bucket.
 
-use futures_util::future::join_all;
 use quorate_base::NodeId;
 use quorate_common::error::{Error, Result};
 use quorate_node::errors::invalid_value;
@@ -26,14 +25,17 @@ impl Backups {
         let file = format!(".quorate-test-{}", random_id());
         in_time(destination.write_test_file(&file)).await.map_err(here)?;
         let request = AdminRequest::TestBackupLocation { location: location.to_owned(), file: file.clone() };
-        let tests: Vec<_> = nodes.iter().map(|&node| self.test_at(node, &request)).collect();
-        let results = join_all(tests).await;
+        let is_responsive =
+            |&node: &NodeId| node == self.storage.id || !self.requests.router.is_unresponsive(node);
+        let responsive = nodes.iter().copied().filter(is_responsive).collect();
+        let within = BACKUP_TEST_TIMEOUT + ADMIN_RPC_TIMEOUT;
+        let results = self.admin.call_nodes::<Result<(), String>>(responsive, &request, within).await;
         let removed = in_time(destination.remove(&file)).await;
         let mut untested = Vec::new();
-        for (node, result) in nodes.into_iter().zip(results) {
-            match result {
+        for node in nodes {
+            match results.get(&node) {
                 Some(Ok(())) => {}
-                Some(Err(reason)) => return Err(unusable(node, &reason)),
+                Some(Err(reason)) => return Err(unusable(node, reason)),
                 None => untested.push(node),
             }
         }
@@ -41,20 +43,8 @@ impl Backups {
         Ok(untested)
     }
 
-    /// Returns a node's result, or `None` if it does not respond.
-    async fn test_at(&self, node: NodeId, request: &AdminRequest) -> Option<std::result::Result<(), String>> {
-        if node != self.storage.id && self.requests.router.is_unresponsive(node) {
-            return None;
-        }
-        self.admin.call_node(node, request, BACKUP_TEST_TIMEOUT + ADMIN_RPC_TIMEOUT).await.ok()
-    }
-
     /// Tests a location from this node. `file` is the file that the requesting node wrote.
-    pub(crate) async fn test_location_local(
-        &self,
-        location: &str,
-        file: &str,
-    ) -> std::result::Result<(), String> {
+    pub(crate) async fn test_location_local(&self, location: &str, file: &str) -> Result<(), String> {
         let own = format!("{file}-{}", self.storage.id);
         in_time(exercise(location, &own, file)).await.map_err(|error| error.to_string())
     }
