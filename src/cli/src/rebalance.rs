@@ -70,11 +70,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
     };
     let request = match command {
         RebalanceCommand::Status => match args.replication_factor.filter(|_| args.dry_run) {
-            Some(factor) => CliRequest::new(
-                Method::GET,
-                format!("{REBALANCE}?replication_factor={factor}"),
-                Subject::Cluster,
-            ),
+            Some(factor) => CliRequest::get(&format!("{REBALANCE}?replication_factor={factor}")),
             None => CliRequest::get(REBALANCE),
         },
         RebalanceCommand::Pause => pause(true),

@@ -64,8 +64,7 @@ pub(crate) async fn stored_key_statistic(
     statistic: AccessStatistic,
     deadline: Instant,
 ) -> Result<Value> {
-    let consistency = Consistency::Linearizable;
-    let read = Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
+    let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     match node.read_many(vec![read], deadline).await.pop().transpose()? {
         Some(ReadOk { entry: Some(entry), time_ms, .. }) => {
             key_statistic(node, key, statistic, time_ms.saturating_sub(entry.modified_ms)).await
@@ -108,8 +107,7 @@ pub(crate) async fn filter_by_type(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Vec<Key>> {
-    let head =
-        |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
+    let head = |key: &Key| Read::new(key.clone(), consistency, ValuePart::Metadata);
     let found = node.read_many(keys.iter().map(head).collect(), deadline).await;
     let found = found.into_iter().collect::<Result<Vec<_>>>()?;
     let has_type = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;

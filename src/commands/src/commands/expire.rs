@@ -9,6 +9,10 @@ use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
 use crate::plan::Context;
 use crate::protocol::Value;
 
+/// How the commands that take a timestamp differ from Redis.
+const CONVERTED_ONCE: &str =
+    "The timestamp is converted to a TTL once, using the wall clock of the node that receives the command.";
+
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "expire", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Set a key's time to live in seconds.")
@@ -18,17 +22,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::Px, "pexpire")),
     Spec::new("generic", "expireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.2.0", "O(1)", "Set a key's expiry as a Unix timestamp in seconds.")
-        .differs(
-            "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
-             command.",
-        )
+        .differs(CONVERTED_ONCE)
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::ExAt, "expireat")),
     Spec::new("generic", "pexpireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(1)", "Set a key's expiry as a Unix timestamp in milliseconds.")
-        .differs(
-            "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
-             command.",
-        )
+        .differs(CONVERTED_ONCE)
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::PxAt, "pexpireat")),
 ];
 

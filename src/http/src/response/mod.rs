@@ -6,6 +6,7 @@ use entry::{EntryBody, Name};
 pub(crate) use entry::{EntryDetails, EntryRow};
 pub use entry::{entry_json, write_exported};
 use quorate_base::GroupId;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_common::config::read_consistency::Consistency;
@@ -201,10 +202,6 @@ fn from_written<'a>(
         len,
     });
     KeyResponse { status, body }
-}
-
-fn parse_integer(text: &[u8]) -> Option<i64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
