@@ -6,9 +6,9 @@
 //! true even of calls that wait for nothing, such as the readiness check. Dropping the runtime kills the node.
 //! Only the small identity file in the data directory is real.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
@@ -39,12 +39,6 @@ pub struct Parts {
     pub snapshots: SnapshotStore,
     /// Returns the free bytes on the data directory's disk.
     pub free_bytes: Arc<dyn Fn() -> io::Result<u64> + Send + Sync>,
-}
-
-impl fmt::Debug for Parts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Parts").field("net", &self.net).finish_non_exhaustive()
-    }
 }
 
 /// Returns the options with which a real node opens its log during this boot of its machine.

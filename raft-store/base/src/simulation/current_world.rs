@@ -1,7 +1,6 @@
 //! The simulated machine (world) that the current thread runs in.
 
 use std::cell::RefCell;
-use std::fmt;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
@@ -27,18 +26,13 @@ thread_local! {
 }
 
 /// A guard that leaves the world when dropped.
+#[derive(Debug)]
 #[must_use = "the world is left when this is dropped"]
 pub struct WorldGuard {
     /// The number of simulated worlds that this thread had entered before this one.
     depth: usize,
     /// Makes the guard `!Send`: a world must be left on the thread that entered it.
     _not_send: PhantomData<*const ()>,
-}
-
-impl fmt::Debug for WorldGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "WorldGuard({})", self.depth)
-    }
 }
 
 impl Drop for WorldGuard {

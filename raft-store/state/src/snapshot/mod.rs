@@ -14,8 +14,6 @@
 //! 0xff, slot u16, chunk of the value           repeated; no record begins with 0xff
 //! ```
 
-use std::fmt;
-
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_base::slot::{Slot, slot_of};
@@ -49,12 +47,6 @@ pub struct ChunkWriter {
     /// The leaf that is being written. `next` is its next entry.
     leaf: Option<Leaf>,
     next: usize,
-}
-
-impl fmt::Debug for ChunkWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ChunkWriter").finish_non_exhaustive()
-    }
 }
 
 impl ChunkWriter {

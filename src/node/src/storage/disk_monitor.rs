@@ -11,10 +11,10 @@
 //! while most voters' disks are full.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::{fmt, io};
 
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
@@ -53,12 +53,6 @@ pub struct DiskMonitor {
     state: Mutex<DiskState>,
     /// The number of consecutive leadership transfer attempts for each group.
     attempts: Mutex<BTreeMap<GroupId, u32>>,
-}
-
-impl fmt::Debug for DiskMonitor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "DiskMonitor({}, {:?})", self.dir.display(), *self.state.lock())
-    }
 }
 
 impl DiskMonitor {
