@@ -101,9 +101,9 @@ impl OpenWrites {
         self.commands += request.count as usize;
         self.bytes += request.commands.len();
         self.requests.push(request);
-        if let Some(own) = trace::current_trace() {
-            let batch = self.trace.get_or_insert(own).id();
-            tracing::debug!(target: TARGET, group, batch, "join");
+        match &self.trace {
+            Some(first) => tracing::debug!(target: TARGET, group, batch = first.id(), "join"),
+            None => self.trace = trace::current_trace(),
         }
         place
     }
