@@ -17,19 +17,16 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Group, ReadIndex, ReadIndexRequest, wire};
-use quorate_net::transport::Transport;
 use tokio::time::{Instant, timeout_at};
 
-use super::Reader;
-use super::leader_cache::call_unless_failed;
-use crate::limits::{READ_ATTEMPT_MAX, REQUEST_ROUND_TRIPS};
+use super::{Reader, Router};
+use crate::limits::READ_ATTEMPT_MAX;
 use crate::rpc;
 use crate::rpc::{GroupRead, GroupResponse, ToRead};
 
 /// Requests read indexes from the leaders of this node's replicas.
-#[derive(Debug)]
 pub(super) struct ReadIndexClient {
-    transport: Transport,
+    router: Arc<Router>,
     batches: Batches<WaitingReads, Vec<Option<ReadIndex>>>,
 }
 
@@ -42,8 +39,8 @@ struct WaitingReads {
 }
 
 impl ReadIndexClient {
-    pub(super) fn new(transport: Transport) -> Self {
-        Self { transport, batches: Batches::default() }
+    pub(super) fn new(router: Arc<Router>) -> Self {
+        Self { router, batches: Batches::default() }
     }
 
     /// Returns a read index from a request that is created after this call.
@@ -64,20 +61,20 @@ impl ReadIndexClient {
         };
         let (index, completion, execution) = self.batches.join(deadline, |reads| reads.leader == leader, add);
         if let Some(execution) = execution {
-            task::spawn(execute(self.transport.clone(), execution));
+            task::spawn(execute(self.router.clone(), execution));
         }
         *completion.wait().await?.get(index)?
     }
 }
 
-async fn execute(transport: Transport, mut execution: Execution<WaitingReads, Vec<Option<ReadIndex>>>) {
+async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec<Option<ReadIndex>>>) {
     execution.gather().await;
     let (reads, deadline) = if mutant!(JoinReadIndexRequest) {
         (execution.inspect(Clone::clone), Instant::now() + READ_ATTEMPT_MAX)
     } else {
         execution.close()
     };
-    let Ok(Some(read_indexes)) = timeout_at(deadline, request_read_indexes(&transport, &reads)).await else {
+    let Ok(Some(read_indexes)) = timeout_at(deadline, request_read_indexes(&router, &reads)).await else {
         return;
     };
     for ((replica, _), read_index) in reads.groups.iter().zip(&read_indexes) {
@@ -88,10 +85,10 @@ async fn execute(transport: Transport, mut execution: Execution<WaitingReads, Ve
     execution.complete(read_indexes);
 }
 
-async fn request_read_indexes(transport: &Transport, reads: &WaitingReads) -> Option<Vec<Option<ReadIndex>>> {
+async fn request_read_indexes(router: &Router, reads: &WaitingReads) -> Option<Vec<Option<ReadIndex>>> {
     let leader = reads.leader;
     // The router waits for the next leader instead.
-    if transport.health(leader).is_some_and(|health| health.is_quiet()) {
+    if router.is_unresponsive(leader) {
         return None;
     }
     let mut requests = Vec::with_capacity(reads.groups.len());
@@ -100,8 +97,8 @@ async fn request_read_indexes(transport: &Transport, reads: &WaitingReads) -> Op
     }
     let requests: Vec<(GroupId, ReadIndexRequest)> = join_all(requests).await;
     let body = wire::encode(|out| put_value(out, &requests));
-    let timeout = READ_ATTEMPT_MAX + REQUEST_ROUND_TRIPS * transport.longest_round_trip();
-    let response = call_unless_failed(transport, leader, rpc::READ_INDEX, body, timeout).await.ok()?;
+    let timeout = router.with_round_trips(READ_ATTEMPT_MAX);
+    let response = router.call_unless_failed(leader, rpc::READ_INDEX, body, timeout).await.ok()?;
     wire::decode(response, Decoder::value).ok()
 }
 

@@ -36,7 +36,7 @@ pub struct Reader {
 
 impl Reader {
     pub(super) fn new(router: Arc<Router>) -> Self {
-        let read_indexes = Arc::new(ReadIndexClient::new(router.storage.transport.clone()));
+        let read_indexes = Arc::new(ReadIndexClient::new(router.clone()));
         Self {
             router,
             read_indexes,

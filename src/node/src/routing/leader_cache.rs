@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
-use quorate_net::transport::{CallError, Health, Lane, Service, Transport};
+use quorate_net::transport::{CallError, Health, Lane, Service};
 use tokio::sync::Notify;
 
 use super::Router;
@@ -87,10 +87,16 @@ impl Router {
 
     /// Waits until the health of a node meets a condition, which is checked whenever its state changes.
     pub(crate) async fn await_health(&self, node: NodeId, is_met: fn(&Health) -> bool) {
-        await_health(&self.storage.transport, node, is_met).await;
+        let mut changes = self.storage.transport.watch_health();
+        while !self.storage.transport.health(node).as_ref().is_some_and(is_met) {
+            if changes.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
     }
 
-    /// See [`call_unless_failed`].
+    /// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
+    /// otherwise last until its timeout.
     pub(crate) async fn call_unless_failed(
         &self,
         node: NodeId,
@@ -98,7 +104,22 @@ impl Router {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        call_unless_failed(&self.storage.transport, node, service, body, timeout).await
+        let transport = &self.storage.transport;
+        let call = async {
+            // The release of a latch must not overtake its request.
+            if service == crate::rpc::LATCH {
+                transport.call(node, Lane::Control, service, body, timeout).await
+            } else {
+                transport.call_unordered(node, service, body, timeout).await
+            }
+        };
+        tokio::select! {
+            biased;
+            response = call => response,
+            () = self.await_failure(node) => {
+                Err(CallError::Lost("the node has stopped responding".into()))
+            }
+        }
     }
 
     /// Wakes the task that polls the other nodes for the groups that they lead.
@@ -109,40 +130,5 @@ impl Router {
     /// Waits for a call of [`Self::request_leader_refresh`].
     pub async fn leader_refresh_requested(&self) {
         self.leaders.refresh.notified().await;
-    }
-}
-
-async fn await_health(transport: &Transport, node: NodeId, is_met: fn(&Health) -> bool) {
-    let mut changes = transport.watch_health();
-    while !transport.health(node).as_ref().is_some_and(is_met) {
-        if changes.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-    }
-}
-
-/// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
-/// otherwise last until its timeout.
-pub(super) async fn call_unless_failed(
-    transport: &Transport,
-    node: NodeId,
-    service: Service,
-    body: Bytes,
-    timeout: Duration,
-) -> Result<Bytes, CallError> {
-    let call = async {
-        // The release of a latch must not overtake its request.
-        if service == crate::rpc::LATCH {
-            transport.call(node, Lane::Control, service, body, timeout).await
-        } else {
-            transport.call_unordered(node, service, body, timeout).await
-        }
-    };
-    tokio::select! {
-        biased;
-        response = call => response,
-        () = await_health(transport, node, Health::is_gone) => {
-            Err(CallError::Lost("the node has stopped responding".into()))
-        }
     }
 }
