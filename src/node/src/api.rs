@@ -111,14 +111,7 @@ impl Node {
 
     /// Executes one write on the leader of the key's group.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        let written = self.write_many(&[command], deadline).await;
-        written.into_iter().next().unwrap_or_else(|| {
-            Err(Error::not_applied(
-                ErrorKind::Internal,
-                "internal error: the write \
-                returned no result",
-            ))
-        })
+        self.write_many(&[command], deadline).await.swap_remove(0)
     }
 
     /// Executes independent writes. Writes to the same group are sent as one batch, in order.
@@ -156,23 +149,13 @@ impl Node {
     fn admit_writes(&self, writes: &[Command]) -> Result<()> {
         let Some(first) = writes.first() else { return Ok(()) };
         trace::record_access(AccessKind::Write, writes.len(), first.key());
-        self.inner
-            .requests
-            .writer
-            .admission
-            .check_rate_limits(writes.iter().filter_map(|write| Some(write.key()?.namespace())))
+        let namespaces = writes.iter().filter_map(|write| Some(write.key()?.namespace()));
+        self.inner.requests.writer.admission.check_rate_limits(namespaces)
     }
 
     /// Executes one read.
     pub async fn read(&self, read: Read, deadline: Instant) -> Result<ReadOk> {
-        let found = self.read_many(vec![read], deadline).await;
-        found.into_iter().next().unwrap_or_else(|| {
-            Err(Error::of_read(
-                ErrorKind::Internal,
-                "internal error: the read returned no \
-                result",
-            ))
-        })
+        self.read_many(vec![read], deadline).await.swap_remove(0)
     }
 
     /// Executes independent reads, batched by group.

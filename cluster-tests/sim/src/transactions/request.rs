@@ -185,10 +185,7 @@ async fn commit(
         watched.iter().map(|seen| (key(&seen.key), seen.unchanged)).collect(),
         operations.iter().map(command).collect(),
     );
-    let written = match latches {
-        Some(latches) => node.commit_latched(txn, latches, deadline).await,
-        None => node.write(Command::Txn(txn), deadline).await,
-    };
+    let written = node.commit(txn, latches, None, deadline).await;
     to_response(watched, operations, &replies_of(written)?)
 }
 

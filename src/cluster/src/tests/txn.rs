@@ -254,7 +254,7 @@ async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
     let own = txn(&[(&keys[0], Condition::Absent)], vec![set(&keys[0], "own"), set(&keys[1], "own")]);
     let (queued, committed) = tokio::join!(
         harness::write(node, set(&keys[0], "queued")),
-        node.commit_latched(own, latches, within(LONG))
+        node.commit(own, Some(latches), None, within(LONG))
     );
     queued.unwrap();
     assert!(matches!(committed.unwrap().reply, Reply::Many(_)));
@@ -294,7 +294,7 @@ async fn latched_transactions_commit_beside_writers() {
         let (node, keys) = (cluster.at(round % 3 + 1), &keys[..1 + round as usize % 2]);
         let latches = node.latch(keys, within(LONG)).await.unwrap();
         let own = increments(keys, &read_all(node, keys).await);
-        let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+        let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();
         committed += u64::from(matches!(done.reply, Reply::Many(_)));
     }
     writers.shutdown().await;
@@ -315,6 +315,6 @@ async fn commit_is_validated_after_a_leader_change_ends_its_latch() {
     // The read returns once there is a new leader.
     read_all(&node, keys).await;
     harness::write(&node, set(&keys[0], "7")).await.unwrap();
-    let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+    let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();
     assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
 }

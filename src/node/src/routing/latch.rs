@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 
 use quorate_base::codec::put_value;
 use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId, mutant};
+use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_group::{Group, LatchId, LatchTicket, wire};
 use quorate_net::transport::{Lane, Responder, Transport};
-use quorate_state::command::{Command, Txn};
 use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -20,7 +19,7 @@ use crate::deadline::{deadline_in, left, millis_until};
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::rpc::{Declined, Forwarded};
 use crate::txn::{Coordinator, contention_timeout};
-use crate::{Node, WriteOk, rpc};
+use crate::{Node, rpc};
 
 /// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.
 pub(crate) type LatchRequest = (GroupId, LatchId, u64, Vec<Key>);
@@ -58,24 +57,10 @@ impl Drop for GroupLatch {
 }
 
 impl Node {
-    /// Latches keys, so that they stay unchanged between a read and [`Self::commit_latched`]. The caller must hold no
+    /// Latches keys, so that they stay unchanged between a read and [`Self::commit`]. The caller must hold no
     /// other latches.
     pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
         self.inner.requests.coordinator.latch(keys, deadline).await
-    }
-
-    /// Commits a transaction and releases its latches. The commit does not wait for keys that others have latched or
-    /// locked, because that could deadlock. It is rejected with `Rejection::Locked` instead.
-    pub async fn commit_latched(&self, mut txn: Txn, latches: Latches, deadline: Instant) -> Result<WriteOk> {
-        if mutant!(TrustLatches) {
-            txn.watched.clear();
-        }
-        let requests = &self.inner.requests;
-        let namespace = txn.commands.iter().find_map(|command| command.key()).map(Key::namespace);
-        requests.writer.admission.check_rate_limits(namespace.into_iter())?;
-        let result = requests.commit_latched(&txn, latches, deadline).await;
-        requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
-        result
     }
 }
 

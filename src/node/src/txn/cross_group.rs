@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_base::key::Key;
+use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
 use quorate_state::command::{Branch, Command, Condition, MoveElement, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
@@ -17,7 +18,45 @@ use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX, EXTENDED_ATTEMPTS_
 use crate::routing::Requests;
 use crate::routing::fetch::Fetched;
 use crate::routing::router::should_reroute;
-use crate::{Latches, Read, ReadOk, WriteOk};
+use crate::{Delegation, Latches, Node, Read, ReadOk, WriteOk};
+
+impl Node {
+    /// Commits a transaction, and releases its latches.
+    ///
+    /// With latches or a delegation, the commit does not wait for keys that others have latched or locked, because that
+    /// could deadlock. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
+    /// If a delegated commit is rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its
+    /// own part.
+    pub async fn commit(
+        &self,
+        mut txn: Txn,
+        latches: Option<Latches>,
+        delegation: Option<Delegation>,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        let (requests, is_delegated) = (&self.inner.requests, delegation.is_some());
+        if mutant!(TrustLatches) && latches.is_some() && !is_delegated {
+            txn.watched.clear();
+        }
+        let is_divisible = || txn.commands.iter().all(|nested| requests.is_in_one_group(nested));
+        if is_delegated || latches.is_some() && is_divisible() {
+            let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
+            requests.writer.admission.check_rate_limits(namespace.into_iter())?;
+            let options = CommitOptions {
+                latch: latches.as_ref().map(|latches| latches.id),
+                pipeline: None,
+                delegation,
+            };
+            let result = requests.coordinator.commit_as(&txn, options, deadline).await;
+            if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
+                return result;
+            }
+        }
+        drop(latches);
+        self.write(Command::Txn(txn), deadline).await
+    }
+}
 
 impl Requests {
     pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
@@ -93,38 +132,11 @@ impl Requests {
     }
 
     async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        let written = Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.pop();
-        written.unwrap_or_else(|| {
-            Err(Error::not_applied(
-                ErrorKind::Internal,
-                "internal error: the write \
-                returned no result",
-            ))
-        })
+        Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.swap_remove(0)
     }
 
     fn is_in_one_group(&self, command: &Command) -> bool {
         matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(Some(_)))
-    }
-
-    /// Commits a transaction and releases its latches. Rejects it as locked if another transaction holds one of its keys.
-    pub(crate) async fn commit_latched(
-        &self,
-        txn: &Txn,
-        latches: Latches,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) {
-            let result = self
-                .coordinator
-                .commit_as(txn, CommitOptions { latch: Some(latches.id), ..Default::default() }, deadline)
-                .await;
-            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
-                return result;
-            }
-        }
-        drop(latches);
-        self.write_one(Command::Txn(txn.clone()), deadline).await
     }
 
     /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting

@@ -5,14 +5,12 @@
 
 use bytes::Bytes;
 use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_state::command::{Command, ProposalTag, Replies, Reply, Txn};
+use quorate_state::command::{ProposalTag, Replies, Reply};
 use tokio::time::Instant;
 
-use super::CommitOptions;
+use crate::Node;
 use crate::routing::proposal::PendingProposal;
-use crate::{Latches, Node, WriteOk};
 
 /// A proposal of this node that another node may commit. The group keeps its result until this is dropped.
 #[derive(Debug)]
@@ -59,25 +57,5 @@ impl Node {
     /// Begins a proposal in a group, for another node to commit.
     pub fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
         DelegatedProposal { node: self, group, pending: self.inner.requests.writer.proposals.begin(group) }
-    }
-
-    /// Makes one attempt to commit a transaction on behalf of other nodes, and releases the latches. After
-    /// `Rejection::Locked` the caller should latch the keys and try again. After `Rejection::Missing` or
-    /// `Rejection::NotOwner`, each node must execute its own part.
-    pub async fn commit_delegated(
-        &self,
-        txn: Txn,
-        delegation: Delegation,
-        latches: Option<Latches>,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        let requests = &self.inner.requests;
-        let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
-        requests.writer.admission.check_rate_limits(namespace.into_iter())?;
-        let latch = latches.as_ref().map(|latches| latches.id);
-        let options = CommitOptions { latch, pipeline: None, delegation: Some(delegation) };
-        let result = requests.coordinator.commit_as(&txn, options, deadline).await;
-        requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
-        result
     }
 }

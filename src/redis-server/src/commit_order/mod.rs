@@ -81,7 +81,7 @@ pub(crate) async fn write(
     let slots: BTreeMap<_, _> = keys.iter().map(|key| (key.slot(), key)).collect();
     let command_count = txn.commands.len();
     if slots.is_empty() {
-        return Ok((commit(node, txn, latches, delegation, deadline).await?, None));
+        return Ok((node.commit(txn, latches, delegation, deadline).await?, None));
     }
     txn.commands.extend(slots.values().map(|&key| Command::NextVersion(NextVersion { key: key.clone() })));
 
@@ -94,7 +94,7 @@ pub(crate) async fn write(
     let confirmed = send(node, announcement).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
-    let mut written = commit(node, txn, latches, delegation, deadline).await;
+    let mut written = node.commit(txn, latches, delegation, deadline).await;
     let Ok(WriteOk { reply: Reply::Many(replies), .. }) = &mut written else {
         // Nothing depends on the responses.
         drop(send(node, request(CANCEL, id)));
@@ -108,20 +108,6 @@ pub(crate) async fn write(
     };
     let versions = keys.iter().map(version).collect();
     Ok((written?, Some(Publication { id, nodes, versions })))
-}
-
-async fn commit(
-    node: &ClusterNode,
-    txn: Txn,
-    latches: Option<Latches>,
-    delegation: Option<Delegation>,
-    deadline: Instant,
-) -> Result<WriteOk> {
-    match (delegation, latches) {
-        (Some(delegation), latches) => node.commit_delegated(txn, delegation, latches, deadline).await,
-        (None, Some(latches)) => node.commit_latched(txn, latches, deadline).await,
-        (None, None) => node.write(Command::Txn(txn), deadline).await,
-    }
 }
 
 fn written_keys(txn: &Txn) -> BTreeSet<Key> {
