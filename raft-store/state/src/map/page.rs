@@ -144,7 +144,7 @@ impl RecordPage {
     /// Returns the range of records with the hash fragment (tag) of `hash`. If there are none, the range is
     /// empty and begins where they would be.
     #[inline]
-    fn tagged(&self, hash: KeyHash) -> Range<usize> {
+    pub(super) fn tagged(&self, hash: KeyHash) -> Range<usize> {
         let from = self.first_tagged(hash);
         let same = self.tags()[from..].iter().take_while(|tag| **tag == tag_of(hash).to_le_bytes());
         from..from + same.count()

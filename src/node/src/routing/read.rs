@@ -110,19 +110,20 @@ impl Reader {
             if results[index].is_some() {
                 continue;
             }
-            match metadata.as_ref().map_err(Error::clone).and_then(|metadata| owner_of(metadata, key.slot()))
+            let owner =
+                metadata.as_ref().map_err(Error::clone).and_then(|metadata| owner_of(metadata, key.slot()));
+            let Ok(group) = owner else {
+                results[index] = owner.err().map(|error| Err(error.without_outcome()));
+                continue;
+            };
+            if let Some(of) = sorted.iter_mut().find(|of| (of.group, of.consistency) == (group, *consistency))
             {
-                Ok(group) => {
-                    match sorted.iter_mut().find(|of| (of.group, of.consistency) == (group, *consistency)) {
-                        Some(of) => of.indexes.push(index),
-                        None => sorted.push(GroupReads {
-                            group,
-                            consistency: *consistency,
-                            indexes: Few::from_buf([index]),
-                        }),
-                    }
-                }
-                Err(error) => results[index] = Some(Err(error.without_outcome())),
+                of.indexes.push(index);
+            } else {
+                // Usually all reads go to the first group.
+                let mut indexes = Few::with_capacity(if sorted.is_empty() { reads.len() } else { 1 });
+                indexes.push(index);
+                sorted.push(GroupReads { group, consistency: *consistency, indexes });
             }
         }
         sorted
