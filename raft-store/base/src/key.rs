@@ -1,7 +1,6 @@
 //! Stored keys: a two-byte namespace ID followed by the user's key.
 
 use std::cmp::Ordering;
-use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use serde::de::Error as _;
@@ -171,12 +170,6 @@ impl PartialOrd for Key {
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
         self.as_bytes().cmp(other.as_bytes())
-    }
-}
-
-impl Hash for Key {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.as_bytes().hash(state);
     }
 }
 

@@ -346,7 +346,7 @@ fn plan_one(
 }
 
 pub(crate) fn spans_slots(command: &Command) -> bool {
-    command.only_slot().is_none() && command.key().is_some()
+    command.common(Key::slot).is_none() && command.key().is_some()
 }
 
 fn has_conditions(command: &Command) -> bool {

@@ -3,7 +3,6 @@
 use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::BATCH_COMMANDS_MAX;
-use quorate_base::slot::Slot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -234,11 +233,6 @@ impl Command {
     /// Returns the first key of the command, or `None` for a command about the group itself.
     pub fn key(&self) -> Option<&Key> {
         self.own_keys().next().or_else(|| self.uses().next()).map(|(key, _)| key)
-    }
-
-    /// Returns the slot of the command's keys, or `None` if they are in several slots or there are none.
-    pub fn only_slot(&self) -> Option<Slot> {
-        self.common(Key::slot)
     }
 
     /// Returns a property of the command's keys, or `None` if it differs between them or there are none.

@@ -44,7 +44,7 @@ impl NodeMonitor {
             let seen =
                 self.admin.call_nodes::<NodeView>(voters, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
             let full = seen.values().filter(|view| view.disk_full.is_some()).map(|view| view.id);
-            self.requests.writer.admission.full_peers.learn(full.collect());
+            *self.requests.writer.admission.full_peers.lock() = full.collect();
             let known = seen.values().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
             self.requests.writer.admission.memory_max.lock().extend(known);
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;

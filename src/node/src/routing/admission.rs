@@ -31,26 +31,11 @@ use crate::rpc::Declined;
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max, add nodes, or let any key be \
     evicted with `quorate namespace set default --eviction allkeys-s3-fifo`";
 
-/// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
-#[derive(Debug, Default)]
-pub struct FullPeers(Mutex<BTreeSet<NodeId>>);
-
-impl FullPeers {
-    /// Counts the `voters` whose disks are not known to be full.
-    fn with_free_space(&self, voters: &BTreeSet<NodeId>) -> usize {
-        voters.difference(&self.0.lock()).count()
-    }
-
-    pub fn learn(&self, full: BTreeSet<NodeId>) {
-        *self.0.lock() = full;
-    }
-}
-
 /// Decides whether this node accepts a request.
 pub struct Admission {
     router: Arc<Router>,
-    /// The peers whose disks are full.
-    pub full_peers: FullPeers,
+    /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
+    pub full_peers: Mutex<BTreeSet<NodeId>>,
     /// The `memory-max` of the other nodes, as last polled.
     pub memory_max: Mutex<BTreeMap<NodeId, u64>>,
     /// The rate limits of the namespaces.
@@ -61,7 +46,7 @@ impl Admission {
     pub(super) fn new(router: Arc<Router>) -> Self {
         Self {
             router,
-            full_peers: FullPeers::default(),
+            full_peers: Mutex::default(),
             memory_max: Mutex::default(),
             rates: RateLimiter::default(),
         }
@@ -155,14 +140,14 @@ impl Admission {
 
     /// Fails with `disk-full` unless a majority of the group's voters has free disk space.
     pub fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {
-        if self.full_peers.0.lock().is_empty() {
+        let full = self.full_peers.lock().clone();
+        if full.is_empty() {
             return Ok(());
         }
         let voters = replica.status().voters();
-        if is_majority(self.full_peers.with_free_space(&voters), &voters) {
+        if is_majority(voters.difference(&full).count(), &voters) {
             return Ok(());
         }
-        let full = self.full_peers.0.lock();
         let full: Vec<String> = full.intersection(&voters).map(|node| format!("node {node}")).collect();
         let detail = format!(
             "the disks of most voters of group {} are full ({}); free space in their data directories or \
@@ -178,8 +163,9 @@ impl Admission {
     /// would let writes resume.
     pub fn others_have_free_space(&self, replica: &Group) -> bool {
         let voters = replica.status().voters();
-        let others = voters.iter().copied().filter(|&node| node != self.router.id).collect();
-        is_majority(self.full_peers.with_free_space(&others), &voters)
+        let others =
+            voters.difference(&self.full_peers.lock()).filter(|&&node| node != self.router.id).count();
+        is_majority(others, &voters)
     }
 
     /// Charges operations to the rate limits of their namespaces.
