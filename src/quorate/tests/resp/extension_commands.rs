@@ -146,6 +146,17 @@ async fn hits_with_fill_write_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reads_after_a_miss_are_counted_once() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    redis.call("SET hit v").await;
+    let pair = |n| [format!("CACHE.GET miss{n} FILL 1000"), "CACHE.GET hit FILL 1000".to_owned()];
+    pipeline(&mut redis, &(0..50).flat_map(pair).collect::<Vec<_>>()).await;
+    assert_eq!(cluster.servers[0].node.hits_and_misses(), [50, 50]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn later_commands_do_not_overtake_one_that_waits() {
     let (_cluster, mut one, mut other) = clients().await;
     let lease = one.call("CACHE.GET k FILL 60000").await;

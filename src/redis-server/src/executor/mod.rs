@@ -259,7 +259,13 @@ impl Executor<'_> {
                     run.is_read_only = true;
                     let read = self.read(fill.key.clone(), ValuePart::Full);
                     run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
+                    // The reads after a miss would be repeated, and count twice towards the rate limit.
+                    let is_missing =
+                        commands > 1 && self.node.estimate_read_bytes(&read.key, &read.part) == 0;
                     run.reads.push(read);
+                    if is_missing {
+                        break;
+                    }
                 }
                 PreparedCommand::Write(..) if run.is_read_only => break,
                 PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
