@@ -84,6 +84,8 @@ impl WatchedKeys {
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct QueuedCommands {
+    /// Whether a `CACHE.INVALIDATE` is queued.
+    pub(crate) has_invalidation: bool,
     /// The queued commands, each as its name and arguments.
     pub(crate) frames: Vec<Frame>,
     bytes: usize,

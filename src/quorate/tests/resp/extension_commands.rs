@@ -208,6 +208,21 @@ async fn transactions_include_commands_that_do_not_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn invalidation_must_be_last_in_a_transaction() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for later in ["SET k new", "GET k", "EVAL return 0"] {
+        let replies = pipeline(&mut redis, &["MULTI", "CACHE.INVALIDATE PREFIX k", later, "EXEC"]).await;
+        assert!(replies[2].starts_with("-ERR CACHE.INVALIDATE takes effect after"), "{replies:?}");
+        assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
+    }
+    let replies =
+        pipeline(&mut redis, &["MULTI", "SET k old", "CACHE.INVALIDATE PREFIX k", "EXEC", "GET k"]).await;
+    assert_eq!(replies[3..], ["[+OK, +OK]", "nil"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cluster_clients_can_route_every_command() {
     let cluster = Cluster::of(3).await;
     for command in [

@@ -118,6 +118,20 @@ impl Executor<'_> {
         entry: &'static CommandEntry,
         frame: &Frame,
     ) -> Result<PreparedCommand, Value> {
+        if let Some(queue) = &mut self.session.queue {
+            match entry.kind {
+                CommandKind::Server(ServerCommand::CacheInvalidate) => queue.has_invalidation = true,
+                // It would read invalidated values, and its writes would be invalidated.
+                CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_))
+                    if queue.has_invalidation =>
+                {
+                    return Err(Value::err(
+                        "CACHE.INVALIDATE takes effect after the commit; queue it after all other commands",
+                    ));
+                }
+                _ => {}
+            }
+        }
         match entry.kind {
             CommandKind::Server(server)
                 if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) =>
