@@ -66,8 +66,19 @@ impl Reader {
                 return Ok(found);
             }
         }
-        let has_timed_out = AtomicBool::new(false);
-        let attempt = |node| self.try_read(node, &read, &has_timed_out, deadline);
+        let (read, has_timed_out) = (&read, &AtomicBool::new(false));
+        let attempt = |node| async move {
+            let reached = self.monotonic.reached(group);
+            let is_older = |found: &GroupResponse| !self.monotonic.admit(group, reached, &found.reading);
+            match self.try_read(node, read, has_timed_out, deadline).await {
+                Attempt::Finished(Ok(found))
+                    if read.consistency == Consistency::Local && is_older(&found) =>
+                {
+                    Attempt::Unavailable("its replica is older than an earlier read through this node".into())
+                }
+                other => other,
+            }
+        };
         // Boxing keeps the state of the retries out of the future of every read.
         Box::pin(self.router.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
     }
@@ -89,25 +100,6 @@ impl Reader {
     }
 
     async fn try_read(
-        &self,
-        node: NodeId,
-        read: &GroupRead<impl ToRead>,
-        has_timed_out: &AtomicBool,
-        deadline: Instant,
-    ) -> Attempt<GroupResponse> {
-        let reached = self.monotonic.reached(read.group);
-        match self.try_any_read(node, read, has_timed_out, deadline).await {
-            Attempt::Finished(Ok(found))
-                if read.consistency == Consistency::Local
-                    && !self.monotonic.admit(read.group, reached, &found.reading) =>
-            {
-                Attempt::Unavailable("its replica is older than an earlier read through this node".into())
-            }
-            other => other,
-        }
-    }
-
-    async fn try_any_read(
         &self,
         node: NodeId,
         read: &GroupRead<impl ToRead>,

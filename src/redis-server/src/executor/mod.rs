@@ -472,7 +472,7 @@ impl Executor<'_> {
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
         let is_ordered = run.steps.len() == 1
             || self.session.listener_kind == ListenerKind::Standalone
-            || run.may_return_data();
+            || run.writes.iter().any(Command::may_return_data);
         let order = if is_ordered { Order::Pipeline } else { Order::PerGroup };
         let written = if run.steps.len() == 1 && run.writes.len() > 1 {
             // A command such as `DEL a b` cannot resume halfway.

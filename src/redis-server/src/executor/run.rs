@@ -67,7 +67,7 @@ impl CommandRun {
 
     /// Returns whether the name of a command outside `MULTI` shows that it cannot join the run.
     pub(super) fn excludes(&self, entry: &CommandEntry, is_loggable: bool) -> bool {
-        if entry.writes || is_multi(entry) {
+        if entry.writes || matches!(entry.kind, CommandKind::Server(ServerCommand::Multi)) {
             self.is_read_only
         } else {
             !self.writes.is_empty() && !is_loggable
@@ -174,11 +174,6 @@ impl CommandRun {
         add(&mut self.writes, command, self.capacity);
     }
 
-    /// Returns whether the replies to the run's writes may contain stored data.
-    pub(super) fn may_return_data(&self) -> bool {
-        self.writes.iter().any(Command::may_return_data)
-    }
-
     /// Returns the number of keys that the first command which reads has.
     pub(super) fn first_command_reads(&self) -> usize {
         let count =
@@ -195,10 +190,6 @@ impl CommandRun {
         });
         starts.nth(index).expect("each step of a run that can stop has one write")
     }
-}
-
-fn is_multi(entry: &CommandEntry) -> bool {
-    matches!(entry.kind, CommandKind::Server(ServerCommand::Multi))
 }
 
 /// Converts the reads of one Redis command to a store command. Several keys are read atomically.
