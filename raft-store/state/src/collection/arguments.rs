@@ -53,9 +53,9 @@ pub(super) fn positive(argument: &[u8]) -> Result<usize, Rejection> {
 pub fn double(argument: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(argument).ok()?;
     let number: f64 = text.parse().ok()?;
-    let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+    let mantissa = || text.split(['e', 'E']).next().unwrap_or_default();
     let is_out_of_range =
-        (number.is_infinite() || number == 0.0) && mantissa.contains(|digit| matches!(digit, '1'..='9'));
+        (number.is_infinite() || number == 0.0) && mantissa().contains(|digit| matches!(digit, '1'..='9'));
     (!is_out_of_range && !number.is_nan()).then_some(number)
 }
 
