@@ -56,7 +56,8 @@ async fn request_id_is_logged_on_every_node_involved() {
 
     client.send("GET", "/v1/kv/default/secret-key", &[("x-request-id", "r-1")], "").await.json(200);
     logs(&other, "r-1", &[("route", &["request"])]).await;
-    logs(&leader, "r-1", &[("round", &["forwarded", "read"])]).await;
+    // The leader is the only member of its group.
+    logs(&leader, "r-1", &[("no round", &["forwarded", "read"])]).await;
 
     let mut redis = Redis::connect(leader.resp).await;
     assert_eq!(redis.call("SET b secret-value").await, "+OK");

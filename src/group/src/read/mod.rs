@@ -263,6 +263,7 @@ impl Reads {
     ) -> Result<(), ReadIndexError> {
         let is_lease = proof == LeadershipProof::Lease;
         if self.is_only_member() || is_lease && self.can_read_by_lease() {
+            tracing::debug!(target: TARGET, lease = is_lease, "no round");
             return Ok(());
         }
         if is_lease && self.leads_by_lease() {
