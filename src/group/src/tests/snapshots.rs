@@ -238,13 +238,11 @@ async fn an_installed_snapshot_survives_a_restart() {
         value(&rig.at(behind).reads().read_stale(&one_key("key"))).as_deref() == Some("new")
     })
     .await;
+    // The state is readable before its snapshot is stored, and the leader counts the replica only after that.
+    until("the snapshot is installed", || rig.at(behind).status().metrics().snapshot.is_some()).await;
     rig.isolate(behind);
     rig.restart(behind).await;
-    let replica = rig.at(behind);
-    until("it holds the state again", || {
-        value(&replica.reads().read_stale(&one_key("key"))).as_deref() == Some("new")
-    })
-    .await;
+    assert_eq!(value(&rig.at(behind).reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
     rig.heal();
     assert_same_state(&rig).await;
 }
