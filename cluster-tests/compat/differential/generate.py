@@ -212,7 +212,7 @@ def with_context(command):
         # Redis 7.0's SORT fails if an earlier command left ERANGE in errno. Parsing a score resets it.
         # The first SORT of a small sorted set converts it, and a subnormal score then sets ERANGE, so convert it earlier.
         convert = [b"SORT_RO", *key, *words("BY nosort LIMIT 0 0")]
-        return [convert, words("ZADD absent XX 1 a"), [b"TYPE", *key], command]
+        return [convert, words("ZADD never-created XX 1 a"), [b"TYPE", *key], command]
     if name == b"SPOP" and key:
         # The servers remove different members, so they do it in a copy.
         copy = [[b"COPY", *key, b"scratch"], words("SMEMBERS scratch")]
