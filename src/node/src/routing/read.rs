@@ -1,12 +1,14 @@
 //! Batched reads: grouped by Raft group and consistency level, sent concurrently, and returned in request
 //! order.
 
+use std::collections::BTreeMap;
 use std::convert::identity;
 use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
+use quorate_base::key::Key;
 use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -21,17 +23,13 @@ use super::heavy_read::decompress_large;
 use super::router::{moving, owner_of, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
-use crate::{Few, Read, ReadOk};
+use crate::{Read, ReadOk};
 
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
-/// The reads of a request that go to one group, with one consistency level.
-struct GroupReads {
-    group: GroupId,
-    consistency: Consistency,
-    indexes: Few<usize>,
-}
+/// The reads of a request that go to one group with one consistency level, and their positions in the request.
+type GroupReads = BTreeMap<(GroupId, u8), (Vec<Read>, Vec<usize>)>;
 
 impl Reader {
     /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
@@ -48,34 +46,47 @@ impl Reader {
         required: usize,
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
-        let mut results: ReadResults = reads.iter().map(|_| None).collect();
-        let (mut missing, mut charge) = (reads.len(), None);
-        loop {
-            wait_for_evictions().await;
-            match &self.sort_reads(reads, &mut results)[..] {
-                [only] => {
-                    only.settle(self.read_keys(only, reads, deadline).await, reads, &mut results, deadline)
-                }
-                groups => {
-                    let responses =
-                        join_all(groups.iter().map(|of| self.read_keys(of, reads, deadline))).await;
-                    for (of, response) in groups.iter().zip(responses) {
-                        of.settle(response, reads, &mut results, deadline);
-                    }
-                }
-            }
-            let left = results.iter().filter(|result| result.is_none()).count();
-            if left == 0 {
-                break;
-            }
+        let mut found = Vec::new();
+        if let Some(group) = self.only_group(reads) {
+            found = self.read_keys(group, reads, deadline).await;
+        }
+        if found.len() == reads.len() {
+            return found;
+        }
+        // Boxing keeps the state of the retries out of the future of every read.
+        Box::pin(self.read_remaining(reads, found, required, deadline)).await
+    }
+
+    /// Returns the group of the reads, if they can be one request.
+    fn only_group(&self, reads: &[Read]) -> Option<GroupId> {
+        let (first, others) = reads.split_first()?;
+        self.router.metadata.with(|metadata| {
+            let group = metadata.group_of(first.key.slot());
+            let is_alike = |read: &Read| {
+                read.consistency == first.consistency && metadata.group_of(read.key.slot()) == group
+            };
+            group.filter(|_| others.iter().all(is_alike))
+        })?
+    }
+
+    /// Continues [`Self::read_at_least`] after the leading reads that were `found`, with a request for each group.
+    async fn read_remaining(
+        &self,
+        reads: &[Read],
+        found: Vec<Result<ReadOk>>,
+        required: usize,
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
+        let mut results: ReadResults = found.into_iter().map(Some).collect();
+        results.resize_with(reads.len(), || None);
+        let (mut missing, mut charge) = (usize::MAX, current_client_buffer());
+        while let left @ 1.. = results.iter().filter(|result| result.is_none()).count() {
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
-            if left == missing {
-                Box::pin(self.router.await_table()).await;
+            if replace(&mut missing, left) == left {
+                self.router.await_table().await;
             }
-            missing = left;
             // Charge the results so far to the client's buffer: they stay in memory during retries.
             let bytes: usize = results.iter().flatten().flatten().map(|found| self.result_bytes(found)).sum();
-            charge = charge.or_else(current_client_buffer);
             if let Some(charge) = &mut charge {
                 charge.set(bytes);
             }
@@ -85,6 +96,13 @@ impl Reader {
                     result.get_or_insert_with(|| Err(too_many_bytes()));
                 }
                 break;
+            }
+            let sorted = self.sort_reads(reads, &mut results);
+            let requests = sorted.iter().map(|((group, _), (own, _))| self.read_keys(*group, own, deadline));
+            for ((_, indexes), found) in sorted.values().zip(join_all(requests).await) {
+                for (&index, result) in indexes.iter().zip(found) {
+                    results[index] = Some(result);
+                }
             }
         }
         results.into_iter().map_while(identity).collect()
@@ -102,54 +120,70 @@ impl Reader {
         }
     }
 
-    /// Groups the pending reads into batches. Reads whose slot has no group get an error.
-    fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> Few<GroupReads> {
-        let mut sorted: Few<GroupReads> = Few::new();
+    /// Sorts the pending reads into requests. Reads whose slot has no group get an error.
+    fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> GroupReads {
+        let mut sorted = GroupReads::new();
         let metadata = self.router.require_metadata();
-        for (index, Read { key, consistency, .. }) in reads.iter().enumerate() {
+        for (index, read) in reads.iter().enumerate() {
             if results[index].is_some() {
                 continue;
             }
-            let owner =
-                metadata.as_ref().map_err(Error::clone).and_then(|metadata| owner_of(metadata, key.slot()));
-            let Ok(group) = owner else {
-                results[index] = owner.err().map(|error| Err(error.without_outcome()));
-                continue;
-            };
-            if let Some(of) = sorted.iter_mut().find(|of| (of.group, of.consistency) == (group, *consistency))
+            match metadata
+                .as_ref()
+                .map_err(Error::clone)
+                .and_then(|metadata| owner_of(metadata, read.key.slot()))
             {
-                of.indexes.push(index);
-            } else {
-                // Usually all reads go to the first group.
-                let mut indexes = Few::with_capacity(if sorted.is_empty() { reads.len() } else { 1 });
-                indexes.push(index);
-                sorted.push(GroupReads { group, consistency: *consistency, indexes });
+                Ok(group) => {
+                    let (own, indexes) = sorted.entry((group, read.consistency as u8)).or_default();
+                    own.push(read.clone());
+                    indexes.push(index);
+                }
+                Err(error) => results[index] = Some(Err(error.without_outcome())),
             }
         }
         sorted
     }
 
-    async fn read_keys(&self, of: &GroupReads, reads: &[Read], deadline: Instant) -> Result<GroupResponse> {
-        let keys = of.indexes.iter().map(|&index| (&reads[index].key, reads[index].part.clone())).collect();
-        let mut response =
-            self.read_group(GroupRead::new(of.group, of.consistency, GroupQuery::Keys(keys)), deadline).await;
-        decompress_large(&mut response, |at| Some(reads[*of.indexes.get(at)?].part.clone())).await;
-        response
+    /// Executes reads of one consistency level in one group. Returns the leading results; the other reads must be retried.
+    async fn read_keys(&self, group: GroupId, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        wait_for_evictions().await;
+        let read = GroupRead::new(group, reads[0].consistency, query_of(reads));
+        match &mut self.read_group(read, deadline).await {
+            Ok(response) => {
+                decompress_large(&mut response.reading, reads).await;
+                take_results(group, reads, response, deadline)
+            }
+            Err(error) if should_reroute(error, deadline) => Vec::new(),
+            // Only the first value of a response can be too large. A later one is left out instead.
+            Err(error) if error.kind == ErrorKind::TooLarge => vec![Err(error.clone())],
+            Err(error) => vec![Err(error.clone()); reads.len()],
+        }
+    }
+
+    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys, and the
+    /// values are small.
+    pub(crate) fn read_own_replicas(&self, reads: &[Read], deadline: Instant) -> Option<Vec<Result<ReadOk>>> {
+        let (mut found, mut bytes) = (Vec::with_capacity(reads.len()), 0);
+        for read in reads.chunks(1) {
+            let group = self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
+            let reading = self.router.storage.replicas.get(group)?.reads().read_stale(&query_of(read));
+            if let QueryOutput::Keys(lookups) = &reading.output
+                && let [Lookup::Hit(entry)] = &lookups[..]
+            {
+                bytes += entry.unshared_bytes();
+                if entry.is_slow_to_decompress() {
+                    return None;
+                }
+            }
+            let response = &mut GroupResponse { reading, staleness_ms: None };
+            found.push(Ok(take_results(group, read, response, deadline).pop()?.ok()?));
+        }
+        Some(found)
     }
 }
 
-impl GroupReads {
-    fn settle(
-        &self,
-        mut response: Result<GroupResponse>,
-        reads: &[Read],
-        results: &mut ReadResults,
-        deadline: Instant,
-    ) {
-        for (at, &index) in self.indexes.iter().enumerate() {
-            results[index] = take_result(self.group, &reads[index], &mut response, at, deadline);
-        }
-    }
+fn query_of(reads: &[Read]) -> GroupQuery<&Key> {
+    GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect())
 }
 
 /// Returns the error for a read that cannot be left for another batch.
@@ -160,63 +194,66 @@ pub(super) fn too_many_bytes() -> Error {
     Error::of_read(ErrorKind::TooLarge, detail)
 }
 
-/// Takes the result at index `at` out of a response. Returns `None` if the read must be retried.
-fn take_result(
+/// Takes the results out of a response, up to the first read that must be retried.
+fn take_results(
     group: GroupId,
-    read: &Read,
-    response: &mut Result<GroupResponse>,
-    at: usize,
+    reads: &[Read],
+    response: &mut GroupResponse,
     deadline: Instant,
-) -> Option<Result<ReadOk>> {
-    let response = match response {
-        Ok(response) => response,
-        Err(error) if should_reroute(error, deadline) => return None,
-        // Only the first value of a response can be too large. A later one is left out instead.
-        Err(error) if error.kind == ErrorKind::TooLarge && at > 0 => return None,
-        Err(error) => return Some(Err(error.clone())),
+) -> Vec<Result<ReadOk>> {
+    let GroupResponse { reading, staleness_ms } = response;
+    let internal = |detail: &str| Error::of_read(ErrorKind::Internal, detail).group(group);
+    let QueryOutput::Keys(lookups) = &mut reading.output else {
+        return vec![Err(internal("internal error: unexpected response to a read")); reads.len()];
     };
-    let staleness = response.staleness_ms.map(Duration::from_millis);
-    if read.consistency == Consistency::Local
-        && let Some(allowed) = read.max_staleness
-        && staleness.is_none_or(|staleness| staleness > allowed)
-    {
-        let behind = staleness
-            .map_or("arbitrarily far".to_owned(), |staleness| format!("{} ms", staleness.as_millis()));
-        let detail = format!(
-            "this replica may be {behind} behind the leader, but the read allows a staleness \
-            of at most {} ms",
-            allowed.as_millis()
-        );
-        let error = Error::of_read(ErrorKind::TooStale, detail).group(group);
-        return Some(Err(error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS)));
-    }
-    let QueryOutput::Keys(found) = &mut response.reading.output else {
-        let detail = "internal error: unexpected response to a read";
-        return Some(Err(Error::of_read(ErrorKind::Internal, detail).group(group)));
-    };
-    // Without a lookup, the response was truncated before this key.
-    let lookup = found.get_mut(at)?;
-    match lookup {
-        Lookup::Hit(entry) if matches!(entry.content, Content::Compressed(_)) => {
-            match entry.clone().decompressed() {
-                Ok(plain) => *entry = plain,
-                Err(error) => {
-                    return Some(Err(Error::of_read(ErrorKind::Internal, error.to_string()).group(group)));
+    let mut results = Vec::with_capacity(lookups.len());
+    for (read, lookup) in reads.iter().zip(lookups) {
+        if read.consistency == Consistency::Local
+            && let Some(allowed) = read.max_staleness
+            && staleness_ms.is_none_or(|staleness_ms| Duration::from_millis(staleness_ms) > allowed)
+        {
+            results.push(Err(too_stale(*staleness_ms, allowed).group(group)));
+            continue;
+        }
+        let entry = match replace(lookup, Lookup::Miss) {
+            Lookup::Hit(entry) if matches!(entry.content, Content::Compressed(_)) => {
+                match entry.decompressed() {
+                    Ok(plain) => Some(plain),
+                    Err(error) => {
+                        results.push(Err(internal(&error.to_string())));
+                        continue;
+                    }
                 }
             }
-        }
-        Lookup::NotOwner => return moving(group, deadline).map(|error| Err(error.without_outcome())),
-        Lookup::Hit(_) | Lookup::Miss => {}
+            Lookup::Hit(entry) => Some(entry),
+            Lookup::Miss => None,
+            Lookup::NotOwner => {
+                let Some(error) = moving(group, deadline) else { break };
+                results.push(Err(error.without_outcome()));
+                continue;
+            }
+        };
+        results.push(Ok(ReadOk {
+            group,
+            entry,
+            version: reading.version,
+            last_cross_group_commit: reading.last_txn_version,
+            time_ms: reading.time_ms,
+            consistency: read.consistency,
+            staleness_ms: *staleness_ms,
+        }));
     }
-    Some(Ok(ReadOk {
-        group,
-        entry: if let Lookup::Hit(entry) = replace(lookup, Lookup::Miss) { Some(entry) } else { None },
-        version: response.reading.version,
-        last_cross_group_commit: response.reading.last_txn_version,
-        time_ms: response.reading.time_ms,
-        consistency: read.consistency,
-        staleness_ms: response.staleness_ms,
-    }))
+    results
+}
+
+fn too_stale(staleness_ms: Option<u64>, allowed: Duration) -> Error {
+    let behind =
+        staleness_ms.map_or("arbitrarily far".to_owned(), |staleness_ms| format!("{staleness_ms} ms"));
+    let detail = format!(
+        "this replica may be {behind} behind the leader, but the read allows a staleness of at most {} ms",
+        allowed.as_millis()
+    );
+    Error::of_read(ErrorKind::TooStale, detail).retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }
 
 #[cfg(test)]

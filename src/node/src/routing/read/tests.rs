@@ -1,6 +1,6 @@
 //! Tests for read results and retries.
 
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_group::QueryResult;
 use quorate_state::map::ValuePart;
 
@@ -12,17 +12,21 @@ fn read_within(staleness: Option<u64>) -> Read {
     Read { key, consistency: Consistency::Local, max_staleness, part: ValuePart::Full }
 }
 
-fn response_with(found: Lookup) -> Result<GroupResponse> {
+fn response_with(found: Lookup) -> GroupResponse {
     let reading =
         QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![found]) };
-    Ok(GroupResponse { reading, staleness_ms: Some(100) })
+    GroupResponse { reading, staleness_ms: Some(100) }
+}
+
+fn take_result(read: Read, response: &mut GroupResponse, deadline: Instant) -> Option<Result<ReadOk>> {
+    take_results(1, &[read], response, deadline).pop()
 }
 
 #[test]
 fn misrouted_read_is_retried_until_the_deadline() {
     let later = Instant::now() + Duration::from_secs(60);
-    assert_eq!(take_result(1, &read_within(None), &mut response_with(Lookup::NotOwner), 0, later), None);
-    let result = take_result(1, &read_within(None), &mut response_with(Lookup::NotOwner), 0, Instant::now());
+    assert_eq!(take_result(read_within(None), &mut response_with(Lookup::NotOwner), later), None);
+    let result = take_result(read_within(None), &mut response_with(Lookup::NotOwner), Instant::now());
     let error = result.expect("the deadline has passed").unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::Moving, None));
 }
@@ -31,7 +35,7 @@ fn misrouted_read_is_retried_until_the_deadline() {
 fn a_local_read_is_refused_past_the_staleness_allowed() {
     let later = Instant::now() + Duration::from_secs(60);
     let kind = |allowed| {
-        let result = take_result(1, &read_within(allowed), &mut response_with(Lookup::Miss), 0, later);
+        let result = take_result(read_within(allowed), &mut response_with(Lookup::Miss), later);
         result.expect("the read is not retried").map(|ok| ok.staleness_ms).map_err(|error| error.kind)
     };
     assert_eq!(kind(Some(99)), Err(ErrorKind::TooStale));
@@ -41,10 +45,9 @@ fn a_local_read_is_refused_past_the_staleness_allowed() {
 #[test]
 fn unknown_staleness_fails_any_staleness_limit() {
     let later = Instant::now() + Duration::from_secs(60);
-    let mut unconfirmed =
-        response_with(Lookup::Miss).map(|range| GroupResponse { staleness_ms: None, ..range });
+    let mut unconfirmed = GroupResponse { staleness_ms: None, ..response_with(Lookup::Miss) };
     let mut result = |allowed| {
-        take_result(1, &read_within(allowed), &mut unconfirmed, 0, later).expect("the read is not retried")
+        take_result(read_within(allowed), &mut unconfirmed, later).expect("the read is not retried")
     };
     assert_eq!(result(None).map(|ok| ok.staleness_ms), Ok(None));
     assert_eq!(result(Some(u64::MAX)).unwrap_err().kind, ErrorKind::TooStale);
