@@ -183,6 +183,7 @@ impl Node {
     }
 
     /// Traces reads, and charges them to the rate limits.
+    #[inline]
     pub(crate) fn admit_reads(&self, reads: &[Read]) -> Result<()> {
         let Some(first) = reads.first() else { return Ok(()) };
         trace::record_access(AccessKind::Read, reads.len(), Some(&first.key));
@@ -198,9 +199,8 @@ impl Node {
     }
 
     /// Returns whether the keys belong to more than one group according to the local slot table.
-    pub fn spans_groups(&self, keys: &[Key]) -> bool {
-        keys.len() > 1
-            && matches!(self.inner.requests.router.group_of_keys(keys.iter().map(Key::slot)), Ok(None))
+    pub fn spans_groups<'k>(&self, keys: impl IntoIterator<Item = &'k Key>) -> bool {
+        matches!(self.inner.requests.router.group_of_keys(keys.into_iter().map(Key::slot)), Ok(None))
     }
 
     /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0

@@ -28,7 +28,7 @@ impl Node {
 
     /// Refuses an idempotent write whose keys span groups, because one log entry must store its changes and its reply.
     pub fn check_idempotent(&self, command: &Command) -> Result<()> {
-        if self.spans_groups(&command.keys().cloned().collect::<Vec<_>>()) {
+        if self.spans_groups(command.keys()) {
             let detail = "the keys of an idempotent request must share a {hash tag}";
             return Err(Error::not_applied(ErrorKind::BadRequest, detail));
         }

@@ -88,7 +88,7 @@ pub use storage::identity::stored_node;
 pub use storage::{MemoryCharge, MemoryUsage};
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
-pub use txn::staged_writes::StagedWrites;
+pub use txn::optimistic::OptimisticTxn;
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches};
 
 /// The package version.

@@ -90,7 +90,7 @@ pub const STAGING_PROGRESS_TIMEOUT: Duration = REQUEST_TIMEOUT_DEFAULT;
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 /// The most rounds in which a cross-group write catches up with a large value before it latches its keys.
 pub const CATCH_UP_ROUNDS_MAX: usize = 8;
-/// The most attempts of a cross-group write that extend its deadline.
+/// The most attempts of an optimistic transaction that extend its deadline and then fail.
 pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
 /// How long a request waits for this node's replica to catch up before it fetches a collection from the leader.
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::key::Key;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -200,6 +201,11 @@ impl Router {
     /// Returns the group of these slots, or `None` if they are in several groups.
     pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
         self.with_metadata(|metadata| common_group(metadata, slots))
+    }
+
+    /// Returns whether all these keys are known to be in one group.
+    pub(crate) fn is_one_group<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> bool {
+        matches!(self.group_of_keys(keys.map(Key::slot)), Ok(Some(_)))
     }
 
     /// Waits briefly for a group's slot migration to finish.

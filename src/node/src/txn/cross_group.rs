@@ -1,20 +1,19 @@
 //! Executes a command whose keys are in several groups, as a user of the [`Coordinator`](super::Coordinator).
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_base::key::Key;
 use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_state::command::{Branch, Command, Condition, MoveElement, Rejection, Reply, Txn};
+use quorate_state::command::{Branch, Command, Condition, MoveElement, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use tokio::time::Instant;
 
-use super::staged_writes::StagedWrites;
+use super::optimistic::OptimisticTxn;
 use super::{Attempt, CommitOptions, GroupReplies, GroupShare, Locking, contention_timeout, not_applied};
-use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX, EXTENDED_ATTEMPTS_MAX};
+use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
 use crate::routing::Requests;
 use crate::routing::fetch::Fetched;
 use crate::routing::router::should_reroute;
@@ -38,7 +37,7 @@ impl Node {
         if mutant!(TrustLatches) && latches.is_some() && !is_delegated {
             txn.watched.clear();
         }
-        let is_divisible = || txn.commands.iter().all(|nested| requests.is_in_one_group(nested));
+        let is_divisible = || txn.commands.iter().all(|nested| requests.router.is_one_group(nested.keys()));
         if is_delegated || latches.is_some() && is_divisible() {
             let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
             requests.writer.admission.check_rate_limits(namespace.into_iter())?;
@@ -62,7 +61,9 @@ impl Requests {
     pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
         loop {
             let result = match command {
-                Command::Txn(txn) if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) => {
+                Command::Txn(txn)
+                    if txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys())) =>
+                {
                     self.coordinator.commit(txn, deadline).await
                 }
                 Command::MoveElement(moved) => self.move_element(moved, deadline).await,
@@ -135,87 +136,46 @@ impl Requests {
         Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.swap_remove(0)
     }
 
-    fn is_in_one_group(&self, command: &Command) -> bool {
-        matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(Some(_)))
-    }
-
-    /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
-    /// writes if the keys are unchanged. After a conflict, it latches the keys and retries.
+    /// Executes a command optimistically.
     ///
     /// A large collection is staged first. Further rounds send what has changed meanwhile, so that the keys are latched
     /// only for a short last round.
-    async fn commit_optimistically(&self, command: &Command, mut deadline: Instant) -> Result<WriteOk> {
-        let mut fetched = BTreeMap::new();
-        let mut staged = StagedWrites::default();
-        let mut should_latch = false;
-        let mut rounds = 0;
-        let mut extensions = 0;
-        // The latches must last for a round that is as long as the previous one.
-        let mut round_time = Duration::ZERO;
+    async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
+        let keys: Vec<Key> = command.keys().cloned().collect();
+        let (mut optimistic, mut fetched, mut rounds) =
+            (OptimisticTxn::new(self, deadline), BTreeMap::new(), 0);
         loop {
-            let mut latches = None;
-            if should_latch {
-                let keys: Vec<Key> = command.keys().cloned().collect();
-                latches = Some(self.coordinator.latch(&keys, deadline + 2 * round_time).await?);
-            }
-            let started_at = Instant::now();
-            let deadline_before = deadline;
-            let (mut scratch, watched) = self.load_scratch(command, &mut fetched, &mut deadline).await?;
-            let ((succeeded, mut commands), scratch_reply) = match command {
-                Command::Branch(branch) => (choose_branch(&mut scratch, branch), None),
-                other => {
-                    let reply = scratch.run(other);
-                    let share_group = |one: &Key, other: &Key| {
-                        matches!(
-                            self.router.group_of_keys([one.slot(), other.slot()].into_iter()),
-                            Ok(Some(_))
-                        )
-                    };
-                    ((true, scratch.commands_within(share_group)), Some(reply))
-                }
+            let (mut scratch, watched) = self.load_scratch(command, &mut fetched, &mut optimistic).await?;
+            let (reply, mut commands) = match command {
+                Command::Branch(branch) => choose_branch(&mut scratch, branch),
+                other => (scratch.run(other), optimistic.changes_of(&scratch)),
             };
-            let chunks = self.writer.stage_writes(&mut staged, &mut commands, &mut deadline).await?;
-            extensions += usize::from(deadline > deadline_before);
-            if extensions > EXTENDED_ATTEMPTS_MAX {
-                return Err(contention_timeout());
+            if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
+                rounds += 1;
+                if rounds >= CATCH_UP_ROUNDS_MAX {
+                    optimistic.latch(&keys).await?;
+                }
+                continue;
             }
-            if chunks > CATCH_UP_CHUNKS_MAX {
-                round_time = started_at.elapsed();
-                if !should_latch {
-                    rounds += 1;
-                    should_latch = rounds >= CATCH_UP_ROUNDS_MAX;
-                    continue;
-                }
-            }
-            should_latch = true;
-            let is_branch = scratch_reply.is_none();
-            let options =
-                CommitOptions { latch: latches.as_ref().map(|latches| latches.id), ..Default::default() };
-            let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
-            let result = self.coordinator.commit_as(&txn, options, deadline).await?;
-            let reply = match result.reply {
-                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked)
-                    if Instant::now() < deadline =>
-                {
-                    continue;
-                }
-                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => {
-                    return Err(contention_timeout());
-                }
-                // A staged value is missing, for example because its key has migrated to the group of the other keys.
-                Reply::Rejected(Rejection::Aborted) if Instant::now() < deadline => {
-                    staged = StagedWrites::default();
-                    continue;
-                }
-                Reply::Rejected(Rejection::Aborted) => return Err(contention_timeout()),
-                Reply::Many(replies) if is_branch => Reply::Branched { succeeded, replies },
-                Reply::Many(_) => {
-                    let by_ms = result.time_ms.wrapping_sub(scratch.time_ms()) as i64;
-                    scratch_reply.unwrap_or(Reply::Done).shifted(by_ms)
-                }
-                other => other,
+            let latch = optimistic.latches.as_ref().map(|latches| latches.id);
+            let txn =
+                Txn { is_measured: !matches!(command, Command::Branch(_)), ..Txn::new(watched, commands) };
+            let options = CommitOptions { latch, ..CommitOptions::default() };
+            let written = self.coordinator.commit_as(&txn, options, optimistic.deadline).await?;
+            let Some(written) = optimistic.unless_conflict(written) else {
+                optimistic.latch(&keys).await?;
+                continue;
             };
-            return Ok(WriteOk { reply, ..result });
+            let reply = match (written.reply, reply) {
+                (Reply::Many(replies), Reply::Branched { succeeded, .. }) => {
+                    Reply::Branched { succeeded, replies }
+                }
+                (Reply::Many(_), reply) => {
+                    reply.shifted(written.time_ms.wrapping_sub(scratch.time_ms()) as i64)
+                }
+                (rejected, _) => rejected,
+            };
+            return Ok(WriteOk { reply, ..written });
         }
     }
 
@@ -225,7 +185,7 @@ impl Requests {
         &self,
         command: &Command,
         fetched: &mut BTreeMap<Key, Option<Fetched>>,
-        deadline: &mut Instant,
+        optimistic: &mut OptimisticTxn<'_>,
     ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
         let mut keys: Vec<Key> = match command {
             Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key.clone()).collect(),
@@ -235,12 +195,14 @@ impl Requests {
         keys.dedup();
         let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnlessLarge);
         let reads: Vec<Read> = keys.iter().map(read).collect();
-        let found =
-            self.reader.read_many(&reads, *deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+        let found = self
+            .reader
+            .read_many(&reads, optimistic.deadline)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
-        let ttl_policies = self.router.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
-        let mut scratch = DryRun::new(found.first().map_or(0, |found| found.time_ms), &ttl_policies);
-        scratch.record_events(self.router.metadata().is_some_and(|metadata| metadata.has_keyspace_events()));
+        let mut scratch = optimistic.begin_attempt(found.first().map_or(0, |found| found.time_ms));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
             let needs_elements =
@@ -250,7 +212,8 @@ impl Requests {
                 && needs_elements
             {
                 let previous = fetched.entry(key.clone()).or_default();
-                found.entry = self.views.fetch_collection(&key, version, previous, deadline).await?;
+                found.entry =
+                    self.views.fetch_collection(&key, version, previous, &mut optimistic.deadline).await?;
                 // If the collection is gone, the version that was read makes the commit fail.
                 unchanged = found.entry.as_ref().map_or(unchanged, |entry| Condition::Version(entry.version));
             }
@@ -261,9 +224,10 @@ impl Requests {
     }
 }
 
-/// Evaluates a branch's conditions. Returns whether they are met, and the commands to execute.
-fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (bool, Vec<Command>) {
+/// Evaluates a branch's conditions. Returns its reply without those of its commands, and the commands to execute.
+fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (Reply, Vec<Command>) {
     let compare = Branch { compared: branch.compared.clone(), then: Vec::new(), otherwise: Vec::new() };
     let succeeded = matches!(scratch.run(&Command::Branch(compare)), Reply::Branched { succeeded: true, .. });
-    (succeeded, if succeeded { branch.then.clone() } else { branch.otherwise.clone() })
+    let commands = if succeeded { &branch.then } else { &branch.otherwise };
+    (Reply::Branched { succeeded, replies: Vec::new() }, commands.clone())
 }

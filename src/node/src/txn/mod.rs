@@ -14,7 +14,7 @@ mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
-mod optimistic_read;
+pub(crate) mod optimistic;
 pub(crate) mod pipeline;
 pub mod resolver;
 pub(crate) mod staged_writes;

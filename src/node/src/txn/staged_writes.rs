@@ -10,14 +10,13 @@ use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
-use crate::Node;
 use crate::routing::Writer;
 use crate::routing::large_command::unstaged_bytes_max;
 use crate::routing::staging::Staged;
 
 /// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not written.
 #[derive(Debug, Default)]
-pub struct StagedWrites(Vec<StagedWrite>);
+pub(super) struct StagedWrites(Vec<StagedWrite>);
 
 #[derive(Debug)]
 struct StagedWrite {
@@ -39,21 +38,9 @@ pub(super) fn has_staged_value(txn: &Txn) -> bool {
         .any(|command| matches!(command, Command::Set(set) if matches!(set.content, Content::Staged(_))))
 }
 
-impl Node {
-    /// Stages each large collection or expiring string that one of the commands sets, and makes the command name the staged value. Progress
-    /// extends `deadline`. `writes` must outlive the commit.
-    pub async fn stage_writes(
-        &self,
-        writes: &mut StagedWrites,
-        commands: &mut [Command],
-        deadline: &mut Instant,
-    ) -> Result<()> {
-        self.inner.requests.writer.stage_writes(writes, commands, deadline).await.map(drop)
-    }
-}
-
 impl Writer {
-    /// See [`Node::stage_writes`]. Returns the number of chunks that were sent.
+    /// Stages each large collection or expiring string that one of the commands sets, and makes the command name the staged
+    /// value. Progress extends `deadline`. `writes` must outlive the commit. Returns the number of chunks that were sent.
     pub(super) async fn stage_writes(
         &self,
         writes: &mut StagedWrites,

@@ -29,7 +29,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, Read, ReadOk, StagedWrites};
+use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, OptimisticTxn, Read, ReadOk};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
@@ -116,13 +116,12 @@ pub(super) struct Overlay {
 impl Overlay {
     pub(super) fn new(
         node: ClusterNode,
+        optimistic: &mut OptimisticTxn<'_>,
         (actor, context): (Actor, Context),
         consistency: Consistency,
         keys_max: usize,
-        deadline: Instant,
     ) -> Box<Self> {
-        let mut scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
-        scratch.record_events(node.namespaces().has_keyspace_events());
+        let (scratch, deadline) = (optimistic.begin_attempt(clock::wall_ms()), optimistic.deadline);
         Box::new(Self {
             node,
             scratch,
@@ -595,14 +594,13 @@ impl Overlay {
     pub(super) async fn commit(
         &mut self,
         watched: &[(Key, Condition)],
-        latches: Option<Latches>,
+        optimistic: &mut OptimisticTxn<'_>,
         delegation: Option<Delegation>,
-        staged: &mut StagedWrites,
         commit_by: Instant,
     ) -> Result<bool> {
-        let mut commands =
-            self.scratch.commands_within(|one, other| !self.node.spans_groups(&[one.clone(), other.clone()]));
-        self.node.stage_writes(staged, &mut commands, &mut self.deadline).await?;
+        let (latches, mut commands) = (optimistic.latches.take(), optimistic.changes_of(&self.scratch));
+        optimistic.stage(&mut commands).await?;
+        let deadline = optimistic.deadline;
         // The fence of a forwarded script expires, so its commit must not be arbitrarily late.
         if Instant::now() > commit_by {
             return Err(deadline_exceeded());
@@ -618,7 +616,7 @@ impl Overlay {
             return if watched.is_empty() {
                 Ok(true)
             } else {
-                self.node.are_unchanged(&watched, self.deadline).await
+                self.node.are_unchanged(&watched, deadline).await
             };
         }
         if is_valid {
@@ -632,16 +630,11 @@ impl Overlay {
             txn.allow_oom(|key| self.node.group_of(key).ok());
         }
         let (written, publication) =
-            commit_order::write(&self.node, txn, latches, delegation, has_messages, self.deadline).await?;
+            commit_order::write(&self.node, txn, latches, delegation, has_messages, deadline).await?;
         self.publication = publication;
+        let Some(written) = optimistic.unless_conflict(written) else { return Ok(false) };
         match written.reply {
             Reply::Many(_) => Ok(true),
-            Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => Ok(false),
-            // A staged value is missing, for example because its key has migrated to another group.
-            Reply::Rejected(Rejection::Aborted) => {
-                *staged = StagedWrites::default();
-                Ok(false)
-            }
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
             _ => Err(Error::unknown(
                 ErrorKind::Internal,

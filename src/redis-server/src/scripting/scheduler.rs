@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -21,7 +20,6 @@ use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::{Caller, Verb};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Latches, StagedWrites};
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -337,9 +335,8 @@ impl ScriptScheduler {
         let is_read_only = jobs.iter().all(|job| job.is_read_only());
         let mut consistency = if is_read_only { Consistency::Linearizable } else { Consistency::Local };
         let (mut expiring_hashes, mut runs) = (Vec::new(), 0);
-        let mut deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
-        let extended = deadline + SCRIPT_EXTENSION_MAX;
-        let mut staged = StagedWrites::default();
+        let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
+        let (mut optimistic, extended) = (node.begin_optimistic(deadline), deadline + SCRIPT_EXTENSION_MAX);
         let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).cloned().collect();
         let keys_max = jobs.iter().map(|job| job.keys_max()).max().unwrap_or(0);
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
@@ -347,31 +344,30 @@ impl ScriptScheduler {
         if Instant::now() >= deadline {
             return Err(not_committed(timed_out()));
         }
-        let mut latches = None;
         if *contention != Contention::None && node.spans_groups(&keys) {
             consistency = Consistency::Linearizable;
             if *contention == Contention::Conflicted {
                 keys.sort_unstable();
                 keys.dedup();
-                latches = Some(node.latch(&keys, deadline).await?);
+                optimistic.latch(&keys).await?;
             }
         }
         loop {
             let started_at = Instant::now();
             let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
-            let mut overlay = Overlay::new(node.clone(), identity, consistency, keys_max, deadline);
-            if let Some(latches) = latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
+            let mut overlay = Overlay::new(node.clone(), &mut optimistic, identity, consistency, keys_max);
+            if let Some(latches) = optimistic.latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
                 overlay.lock_expiry(&expiring_hashes, latches).await.map_err(not_committed)?;
             }
             overlay.load(keys).await.map_err(not_committed)?;
             // A script that follows changing data to other keys each time never has a snapshot of them all.
             if is_read_only && runs < READ_ONLY_RUNS_MAX {
-                if let Some(_latches) = latches.take() {
+                if let Some(_latches) = optimistic.latches.take() {
                     overlay.fetch_omitted().await.map_err(not_committed)?;
                 }
                 if !overlay.is_snapshot() {
                     keys = overlay.into_keys();
-                    latches = Some(latch_for_retry(node, &keys, deadline, Duration::ZERO).await?);
+                    optimistic.latch(&keys).await?;
                     continue;
                 }
             }
@@ -392,24 +388,23 @@ impl ScriptScheduler {
             // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
             // earlier results may need those keys.
             let mut _memory = None;
-            if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && latches.is_none() {
+            if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && optimistic.latches.is_none() {
                 let reserved = timeout_at(run_by, self.results.acquire_many(owner, overlay.written_bytes()));
                 _memory = Some(reserved.await.map_err(|_| not_committed(timed_out()))?);
             }
             drop(thread);
             if is_long {
-                overlay.set_deadline(deadline + started_at.elapsed());
+                optimistic.deadline += started_at.elapsed();
             }
             let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
-            if overlay.commit(watched, latches.take(), delegation, &mut staged, extended).await? {
+            if overlay.commit(watched, &mut optimistic, delegation, extended).await? {
                 return Ok((results, overlay.take_messages()));
             }
-            // The latches must last for another attempt that is as long as this one.
-            let hold = if overlay.deadline() > deadline { 2 * started_at.elapsed() } else { Duration::ZERO };
-            deadline = overlay.deadline().min(extended);
+            optimistic.deadline = optimistic.deadline.min(extended);
             // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
             // aborts. Otherwise it is retried.
-            if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
+            if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline).await.unwrap_or(true)
+            {
                 return Err(BatchFailure { reply: Value::NullArray, is_final: true });
             }
             *contention = Contention::Conflicted;
@@ -419,7 +414,7 @@ impl ScriptScheduler {
                 expiring_hashes = overlay.expiring_hashes();
             }
             keys = overlay.into_keys();
-            latches = Some(latch_for_retry(node, &keys, deadline, hold).await?);
+            optimistic.latch(&keys).await?;
         }
     }
 }
@@ -435,20 +430,6 @@ impl From<Error> for BatchFailure {
     fn from(error: Error) -> Self {
         Self { reply: errors::to_reply(&error), is_final: error.outcome == Some(Outcome::Unknown) }
     }
-}
-
-/// Latches keys until `extension` after the deadline, if there is time for another attempt.
-async fn latch_for_retry(
-    node: &ClusterNode,
-    keys: &[Key],
-    deadline: Instant,
-    extension: Duration,
-) -> Result<Latches, Error> {
-    if Instant::now() >= deadline {
-        let detail = "timed out retrying the script: other clients kept changing its keys";
-        return Err(Error::not_applied(ErrorKind::Timeout, detail));
-    }
-    node.latch(keys, deadline + extension).await
 }
 
 pub(super) fn deadline_exceeded() -> Error {
