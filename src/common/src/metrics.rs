@@ -42,6 +42,7 @@ struct ThreadHistogram {
 
 impl RequestHistogram {
     /// Records `requests` requests that each took `elapsed`.
+    #[inline]
     pub fn observe(&self, requests: u64, elapsed: Duration) {
         let (own, elapsed_us) = (self.0.local(), elapsed.as_micros() as u64);
         let bucket = REQUEST_BUCKETS_US.iter().take_while(|bound| elapsed_us > **bound).count();

@@ -4,12 +4,14 @@
 //! without one of its functions, so the node reports that it is not ready until it is restarted.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
+use std::task::{Context, Poll, Wake, Waker};
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -77,9 +79,30 @@ impl TaskMonitor {
 /// Polling a pending `watch` receiver locks a mutex of the channel. Connections wait for the shutdown signal next to
 /// their sockets, so all threads would otherwise contend for that mutex on every request.
 pub async fn poll_only_when_woken<F: Future>(future: F) -> F::Output {
-    let mut set = FuturesUnordered::new();
-    set.push(future);
-    set.next().await.expect("the set contains one future")
+    let wakeup = Arc::new(Wakeup { is_due: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
+    let (waker, mut task, mut future) = (Waker::from(wakeup.clone()), Waker::noop().clone(), pin!(future));
+    poll_fn(|cx| {
+        if !task.will_wake(cx.waker()) {
+            task = cx.waker().clone();
+            *wakeup.task.lock() = task.clone();
+        }
+        let is_due = wakeup.is_due.swap(false, Ordering::AcqRel);
+        if is_due { future.as_mut().poll(&mut Context::from_waker(&waker)) } else { Poll::Pending }
+    })
+    .await
+}
+
+/// A waker that records the wake-up, and passes it on to a task.
+struct Wakeup {
+    is_due: AtomicBool,
+    task: Mutex<Waker>,
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.is_due.store(true, Ordering::Release);
+        self.task.lock().wake_by_ref();
+    }
 }
 
 /// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
@@ -110,15 +133,13 @@ impl YieldBudget {
 mod tests {
     use std::thread::sleep;
 
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     #[test]
     fn pending_future_is_polled_again_only_after_it_is_woken() {
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         let polls = AtomicU64::new(0);
-        let mut signal = Box::pin(poll_only_when_woken(std::future::poll_fn(|cx| {
+        let mut signal = Box::pin(poll_only_when_woken(poll_fn(|cx| {
             polls.fetch_add(1, Ordering::Relaxed);
             receiver.poll_unpin(cx)
         })));

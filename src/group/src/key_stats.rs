@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use quorate_state::map::Position;
+use quorate_util::clock::boot_ms;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::eviction::mix;
 use crate::limits::{KEY_STATS_HALF_LIFE_S, KEY_STATS_KEYS};
@@ -70,21 +70,21 @@ impl Cell {
 /// The access statistics of a node, which all its groups share.
 #[derive(Debug)]
 pub struct KeyStats {
-    started: Instant,
+    started_ms: u64,
     buckets: Box<[[Cell; BUCKET_CELLS]]>,
 }
 
 impl Default for KeyStats {
     fn default() -> Self {
         let buckets = (0..KEY_STATS_KEYS / BUCKET_CELLS).map(|_| Default::default()).collect();
-        Self { started: Instant::now(), buckets }
+        Self { started_ms: boot_ms(), buckets }
     }
 }
 
 impl KeyStats {
     /// Returns the time for the other methods: the seconds since the table was created.
     pub fn now_s(&self) -> u32 {
-        self.started.elapsed().as_secs() as u32
+        (boot_ms().saturating_sub(self.started_ms) / 1000) as u32
     }
 
     pub(crate) fn record_read(&self, position: Position, now_s: u32) {

@@ -183,6 +183,7 @@ impl<'a> Record<'a> {
         })
     }
 
+    #[inline]
     pub(crate) fn from_validated(bytes: &'a [u8]) -> Self {
         Self::read(bytes).expect("records are validated before they are stored in a page")
     }

@@ -111,9 +111,9 @@ impl<'de> Deserialize<'de> for SlotSet {
 
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
-        let mut set = Self::none();
-        slots.into_iter().for_each(|slot| set.insert(slot));
-        set
+        let mut words = [0; WORDS];
+        slots.into_iter().for_each(|slot| words[usize::from(slot) / 64] |= 1 << (slot % 64));
+        Self(Arc::new(words))
     }
 }
 

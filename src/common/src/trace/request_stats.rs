@@ -177,6 +177,7 @@ pub fn set_trace(trace: Arc<RequestTrace>) {
 }
 
 /// Returns the statistics of the current request, and resets them and its trace.
+#[inline]
 pub fn end_request() -> RequestStats {
     let stats = with_request(|request| {
         request.trace = None;
@@ -191,6 +192,7 @@ pub fn record(update: impl FnOnce(&mut RequestStats)) {
 }
 
 /// Records that the current request accesses `keys` more keys, beginning with `first`.
+#[inline]
 pub fn record_access(kind: AccessKind, keys: usize, first: Option<&Key>) {
     with_request(|request| {
         request.stats.record_access(kind, keys, first.map_or(0, |key| key.user_key().len()));
@@ -201,6 +203,7 @@ pub fn record_access(kind: AccessKind, keys: usize, first: Option<&Key>) {
 }
 
 /// Returns the protocol of the current request.
+#[inline]
 pub fn protocol() -> Option<Protocol> {
     with_request(|request| request.protocol)
 }

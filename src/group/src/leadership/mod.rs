@@ -28,6 +28,17 @@ use crate::{GroupMetrics, Raft};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NotLeader(pub(crate) Option<NodeId>);
 
+/// See [`Leadership::current`].
+#[inline]
+pub(crate) fn own_leadership(metrics: &GroupMetrics) -> Result<LeaderId, NotLeader> {
+    let vote = &metrics.vote;
+    match (vote.committed, vote.leader_id.node_id) {
+        (true, node) if node == metrics.id && metrics.state == ServerState::Leader => Ok(vote.leader_id),
+        (true, node) if node != metrics.id => Err(NotLeader(Some(node))),
+        _ => Err(NotLeader(None)),
+    }
+}
+
 /// One group's leadership as seen from this node.
 #[derive(Clone)]
 pub(crate) struct Leadership {
@@ -77,15 +88,7 @@ impl Leadership {
     /// deposed yet. Unlike `Raft::as_leader`, this does not copy the handle, since every request calls it. It
     /// also does not rely on the vote alone (see [`led_by`]).
     pub(crate) fn current(&self) -> Result<LeaderId, NotLeader> {
-        let raft_state = self.raft_state.borrow_watched();
-        let vote = &raft_state.vote;
-        match (vote.committed, vote.leader_id.node_id) {
-            (true, node) if node == raft_state.id && raft_state.state == ServerState::Leader => {
-                Ok(vote.leader_id)
-            }
-            (true, node) if node != raft_state.id => Err(NotLeader(Some(node))),
-            _ => Err(NotLeader(None)),
-        }
+        self.with_metrics(own_leadership)
     }
 
     /// Returns this node's leader id, and the time since it sent the newest append that a quorum has

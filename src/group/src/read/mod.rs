@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::latch::Latches;
-use crate::leadership::{Leadership, NotLeader, is_majority};
+use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
 use crate::limits::{QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
@@ -294,11 +294,11 @@ impl Reads {
     fn is_only_member(&self) -> bool {
         let is_alone = |metrics: &crate::GroupMetrics| {
             let members = &metrics.membership_config;
-            members.nodes().nth(1).is_none() && *members.log_id() <= metrics.local_committed
+            members.nodes().nth(1).is_none()
+                && *members.log_id() <= metrics.local_committed
+                && own_leadership(metrics).is_ok_and(|leader| self.leadership.applied.clock.leads(&leader))
         };
-        self.leadership.with_metrics(is_alone)
-            && self.leadership.current().is_ok_and(|leader| self.leadership.applied.clock.leads(&leader))
-            && self.batcher.async_writes.is_settled()
+        self.leadership.with_metrics(is_alone) && self.batcher.async_writes.is_settled()
     }
 
     async fn run_round(self: Arc<Self>, mut execution: Execution<bool, ReadIndexResult>) {
