@@ -77,14 +77,8 @@ impl Server {
         let context = self.context;
         match plan {
             Plan::Immediate(reply) => reply,
-            Plan::Read { keys, part, builder: shape } => {
-                assert!(!keys.is_empty(), "read plan without keys");
-                let time_ms = self.apply(&[]).time_ms;
-                let found =
-                    keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms }).collect();
-                shape.build(&context, found)
-            }
-            Plan::ReadEach { reads, builder: shape } => {
+            Plan::Read { reads, builder: shape } => {
+                assert!(!reads.is_empty(), "read plan without keys");
                 let time_ms = self.apply(&[]).time_ms;
                 let found = reads
                     .iter()

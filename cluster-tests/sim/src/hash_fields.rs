@@ -33,8 +33,8 @@ fn plan(args: Vec<String>) -> Plan {
 }
 
 fn plan_read_command(args: Vec<String>) -> (ValuePart, ReadReplyBuilder) {
-    let Plan::Read { part, builder, .. } = plan(args) else { unreachable!("the command reads one key") };
-    (part, builder)
+    let Plan::Read { mut reads, builder } = plan(args) else { unreachable!("the command reads one key") };
+    (reads.remove(0).1, builder)
 }
 
 /// Plans a read, or returns `None` if `name` is not a hash field.

@@ -45,19 +45,10 @@ pub type Planner = fn(&Context, &[Bytes]) -> Result<Plan, Value>;
 pub enum Plan {
     /// The command needs no store operation and replies with this value.
     Immediate(Value),
-    /// Reads these keys, in order.
+    /// Reads keys as of a single point in time.
     Read {
-        /// One or more keys, possibly of several groups.
-        keys: Few<Key>,
-        /// The part of each value to read.
-        part: ValuePart,
-        /// Builds the command's reply from the results of the reads.
-        builder: ReadReplyBuilder,
-    },
-    /// Reads a different part of each key, as of a single point in time.
-    ReadEach {
-        /// One or more keys, possibly of several groups, each with the part to read.
-        reads: Vec<(Key, ValuePart)>,
+        /// One or more keys, possibly of several groups, each with the part of its value to read.
+        reads: Few<(Key, ValuePart)>,
         /// Builds the command's reply from the results of the reads.
         builder: ReadReplyBuilder,
     },
@@ -153,11 +144,16 @@ impl fmt::Debug for StepsPlan {
 }
 
 impl Plan {
-    pub(crate) fn with_part(self, part: ValuePart) -> Self {
-        match self {
-            Self::Read { keys, builder, .. } => Self::Read { keys, part, builder },
-            other => other,
+    /// Plans a read of the same part of each key.
+    pub(crate) fn read(keys: Few<Key>, part: ValuePart, builder: ReadReplyBuilder) -> Self {
+        Self::Read { reads: keys.into_iter().map(|key| (key, part.clone())).collect(), builder }
+    }
+
+    pub(crate) fn with_part(mut self, part: ValuePart) -> Self {
+        if let Self::Read { reads, .. } = &mut self {
+            reads.iter_mut().for_each(|read| read.1 = part.clone());
         }
+        self
     }
 }
 

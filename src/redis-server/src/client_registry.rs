@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use quorate_commands::protocol::Value;
 use quorate_common::client_memory::{ClientAccount, ClientMemory};
 use quorate_net::auth::Caller;
+use quorate_util::clock::boot_ms;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use crate::command_table;
 
@@ -66,8 +66,8 @@ pub(crate) struct RespClient {
     /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
     /// blocked.
     unblocked: watch::Sender<Option<Value>>,
-    connected_at: Instant,
-    /// When the client last sent commands, in ms after `connected_at`.
+    /// When the client connected, and when it last sent commands, by the boot clock.
+    connected_ms: u64,
     last_ms: AtomicU64,
     last_command: AtomicUsize,
 }
@@ -93,8 +93,8 @@ impl RespClient {
     }
 
     /// Records client activity. `index` is the last command's index in the command table.
-    pub(crate) fn record_command(&self, index: Option<usize>) {
-        self.last_ms.store(self.connected_at.elapsed().as_millis() as u64, Relaxed);
+    pub(crate) fn record_command(&self, index: Option<usize>, now_ms: u64) {
+        self.last_ms.store(now_ms, Relaxed);
         self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
     }
 
@@ -163,7 +163,7 @@ impl RespClient {
     }
 
     pub(crate) fn age_seconds(&self) -> u64 {
-        self.connected_at.elapsed().as_secs()
+        boot_ms().saturating_sub(self.connected_ms) / 1000
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
@@ -181,8 +181,7 @@ impl RespClient {
 
     pub(crate) fn info_line(&self) -> String {
         let Self { id, addr, local, .. } = self;
-        let age_ms = self.connected_at.elapsed().as_millis() as u64;
-        let idle = age_ms.saturating_sub(self.last_ms.load(Relaxed)) / 1000;
+        let idle = boot_ms().saturating_sub(self.last_ms.load(Relaxed)) / 1000;
         let queued = self.queued.load(Relaxed);
         let flags = match queued {
             _ if self.is_blocked() => "b",
@@ -197,7 +196,7 @@ impl RespClient {
         let _ = write!(
             line,
             " age={} idle={idle} flags={flags} db={} sub={channels} psub={patterns} ssub={shards} multi={queued}",
-            age_ms / 1000,
+            self.age_seconds(),
             self.database.load(Relaxed),
         );
         let _ = write!(
@@ -249,8 +248,8 @@ impl Clients {
             is_computing: AtomicBool::new(false),
             changed: Notify::new(),
             unblocked: watch::Sender::new(None),
-            connected_at: Instant::now(),
-            last_ms: AtomicU64::new(0),
+            connected_ms: boot_ms(),
+            last_ms: AtomicU64::new(boot_ms()),
             last_command: AtomicUsize::new(NO_COMMAND),
         });
         self.open.lock().insert(client.id, client.clone());

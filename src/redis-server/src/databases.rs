@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::args::small_integer;
-use quorate_commands::commands::spec::{DataCommand, Permission, Spec};
+use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
 use quorate_state::command::Command;
@@ -27,16 +27,10 @@ pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: Namespac
     Err(Value::err(format_args!("database {selected} was deleted; SELECT another database")))
 }
 
-/// Plans a data command, and checks the destination database of `MOVE` and `COPY`, and the groups of `CACHE.ONCE`.
-#[inline(always)]
-pub(crate) fn plan(
-    node: &ClusterNode,
-    command: &DataCommand,
-    context: &Context,
-    arguments: &[Bytes],
-) -> Result<Plan, Value> {
-    let plan = command.plan(context, arguments);
-    if let Ok(Plan::Write { commands, .. }) = &plan {
+/// Checks the destination database of `MOVE` and `COPY`, and the groups of `CACHE.ONCE`.
+#[inline]
+pub(crate) fn check_plan(node: &ClusterNode, context: &Context, plan: &Plan) -> Result<(), Value> {
+    if let Plan::Write { commands, .. } = plan {
         let mut first = commands.first();
         if let Some(once @ Command::Idempotent(_)) = first {
             node.check_idempotent(once)?;
@@ -51,7 +45,7 @@ pub(crate) fn plan(
             check_exists(node, destination)?;
         }
     }
-    plan
+    Ok(())
 }
 
 /// Returns the database that the arguments of `SELECT` name.

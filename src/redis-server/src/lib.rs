@@ -18,6 +18,7 @@
 mod acl;
 mod arguments;
 mod blocking;
+mod classify;
 mod client_registry;
 #[cfg(test)]
 mod command_docs;

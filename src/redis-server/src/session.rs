@@ -167,6 +167,8 @@ pub(crate) struct Session {
     pub(crate) decoded_charge: MemoryCharge,
     /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
     state_charge: MemoryCharge,
+    /// The seed of the last command.
+    seed: u64,
     requires_token: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
@@ -181,6 +183,7 @@ impl Session {
             output_charge: client.account.buffer(),
             decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
+            seed: random::bits64(),
             requires_token: config.auth,
             client,
             listener_kind,
@@ -218,9 +221,15 @@ impl Session {
             ListenerKind::Cluster => 1,
         };
         let wall_ms = clock::wall_ms();
-        let seed = random::bits64();
+        let seed = self.seed;
         let caller = self.grant.as_ref().map_or(0, |grant| grant.number());
         Context { namespace, databases, value_bytes_max, wall_ms, seed, caller }
+    }
+
+    /// Returns the seed of the next command. It only selects elements, so a linear congruential generator (Knuth's MMIX) suffices.
+    pub(crate) fn next_seed(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.seed
     }
 
     pub(crate) fn select(&mut self, namespace: NamespaceId) {

@@ -8,7 +8,6 @@
 //! A pipelined transaction of data commands shares a log entry with the commands around it: see [`plan_batched`].
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
@@ -28,19 +27,19 @@ use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
-use quorate_util::random;
+use quorate_util::{clock, random};
 use tokio::time::Instant;
 
+use crate::classify::{Route, classify, is_slow_to_plan};
 use crate::command_table::CommandKind;
 use crate::commit_order::{Message, Publication};
 use crate::databases::parse_select;
 use crate::large_reply::{BuildCost, cancelled};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
-use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session, WatchedKeys};
-use crate::{RespShared, command_table, commit_order, databases, server};
+use crate::{command_table, commit_order, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -102,13 +101,8 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
              or call UNWATCH"
         )));
     }
-    let consistency = Consistency::Linearizable;
-    let max_staleness = None;
-    let part = ValuePart::Metadata;
-    let reads = keys
-        .iter()
-        .map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() })
-        .collect();
+    let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+    let reads = keys.iter().map(read).collect();
     let found = call.node.read_many(reads, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
     let mut failed = Ok(());
     for (key, found) in keys.into_iter().zip(found) {
@@ -122,7 +116,7 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
 }
 
 pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
-    let started_at = Instant::now();
+    let started_ns = clock::boot_ns();
     let Some((queue, watched)) = call.session.end_transaction() else {
         return Value::err("EXEC without MULTI");
     };
@@ -153,7 +147,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         })
     };
     match applied {
-        Ok(applied) => build_replies(call, with_rows(&queue.frames, pending), applied, started_at).await,
+        Ok(applied) => build_replies(call, with_rows(&queue.frames, pending), applied, started_ns).await,
         Err(value) => value,
     }
 }
@@ -208,25 +202,19 @@ pub(crate) async fn plan_batched(
 
 impl BatchedExec {
     /// Builds the reply to `EXEC` from the result of its store command, and counts the queued commands.
-    pub(crate) fn reply(
+    pub(crate) async fn reply(
         self,
-        shared: &RespShared,
-        context: &Context,
+        call: &mut Call<'_>,
         result: Result<WriteOk, Error>,
-        elapsed: Duration,
+        started_ns: u64,
     ) -> Value {
-        let (mut replies, time_ms) = match result {
-            Ok(WriteOk { reply: Reply::Many(replies), time_ms, .. }) => (replies.into_iter(), time_ms),
-            Ok(WriteOk { reply, .. }) => return failure_reply(reply),
-            Err(error) => return errors::to_reply(&error),
-        };
-        let mut values = Vec::with_capacity(self.0.len());
-        for (row, queued_reply) in self.0 {
-            let value = data_reply(context, queued_reply, &mut replies, time_ms);
-            shared.metrics.record_call(row, &value, elapsed);
-            values.push(value);
+        match result {
+            Ok(WriteOk { reply: Reply::Many(replies), time_ms, .. }) => {
+                build_replies(call, self.0, (replies, time_ms), started_ns).await
+            }
+            Ok(WriteOk { reply, .. }) => failure_reply(reply),
+            Err(error) => errors::to_reply(&error),
         }
-        Value::Array(values)
     }
 }
 
@@ -281,7 +269,8 @@ async fn plan_all(
             databases::check_selected(node, entry.spec, context.namespace)?;
         }
         let planned = commands.len();
-        pending.push(plan_one(node, context, frame, &mut commands, charge));
+        pending
+            .push(plan_one(node, context, frame, &mut commands, charge).unwrap_or_else(QueuedReply::Ready));
         bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
         // The messages travel to the other nodes in one request, so they share the limit.
         if let Some(QueuedReply::Publish(message)) = pending.last() {
@@ -303,58 +292,41 @@ fn plan_one(
     frame: &[Bytes],
     commands: &mut Vec<Command>,
     charge: &mut MemoryCharge,
-) -> QueuedReply {
+) -> Result<QueuedReply, Value> {
     if let Some(message) = Message::from_frame(frame) {
-        return QueuedReply::Publish(message);
+        return Ok(QueuedReply::Publish(message));
     }
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
-        Some(CommandKind::Server(ServerCommand::Eval(_))) => return QueuedReply::Steps,
-        Some(CommandKind::Server(server)) => return QueuedReply::Server(server, frame[1..].to_vec()),
-        None => return QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
+        Some(CommandKind::Server(ServerCommand::Eval(_))) => return Ok(QueuedReply::Steps),
+        Some(CommandKind::Server(server)) => return Ok(QueuedReply::Server(server, frame[1..].to_vec())),
+        None => return Err(Value::Error(ABORTED.to_owned())),
     };
-    if is_slow_to_plan(&command.spec, &frame[1..]) {
-        return QueuedReply::Steps;
+    let (spec, arguments) = (&command.spec, &frame[1..]);
+    if is_slow_to_plan(spec, arguments) {
+        return Ok(QueuedReply::Steps);
     }
-    match databases::plan(node, command, context, &frame[1..])
-        .inspect(|plan| charge_decoded(charge, &command.spec, plan))
-    {
-        Ok(plan) if is_offloaded(node, &command.spec, &plan) => QueuedReply::Steps,
-        Ok(Plan::Immediate(value)) | Err(value) => QueuedReply::Ready(value),
-        Ok(Plan::Read { keys, part, builder }) => {
-            let count = keys.len();
-            commands.extend(keys.into_iter().map(|key| Command::Get(Get { key, part: part.clone() })));
-            QueuedReply::Read(count, builder)
-        }
-        Ok(Plan::ReadEach { reads, builder }) => {
+    let plan = command.plan(context, arguments)?;
+    databases::check_plan(node, context, &plan)?;
+    if !matches!(classify(node, (spec, arguments), &plan, charge), Route::Shared | Route::Blocking) {
+        return Ok(QueuedReply::Steps);
+    }
+    match plan {
+        Plan::Immediate(value) => Ok(QueuedReply::Ready(value)),
+        Plan::Read { reads, builder } => {
             let count = reads.len();
             commands.extend(reads.into_iter().map(|(key, part)| Command::Get(Get { key, part })));
-            QueuedReply::Read(count, builder)
+            Ok(QueuedReply::Read(count, builder))
         }
-        // This write's conditions must guard only this command, not the whole transaction.
-        Ok(Plan::Write { commands: own, .. }) if own.iter().any(has_conditions) => QueuedReply::Steps,
-        // A rejection inside the transaction would come too late to execute the command elsewhere.
-        Ok(Plan::Write { commands: own, .. }) if own.iter().any(Command::may_be_too_costly) => {
-            QueuedReply::Steps
+        Plan::Write { commands: own, builder } => {
+            Ok(QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder))
         }
-        Ok(Plan::Write { commands: own, builder }) => {
-            QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder)
-        }
-        Ok(Plan::Wait(_)) => QueuedReply::Ready(errors::not_in_transaction()),
-        Ok(Plan::Steps(_) | Plan::Pop(..) | Plan::Keyspace(_)) => QueuedReply::Steps,
+        _ => Err(errors::not_in_transaction()),
     }
 }
 
 pub(crate) fn spans_slots(command: &Command) -> bool {
     command.common(Key::slot).is_none() && command.key().is_some()
-}
-
-fn has_conditions(command: &Command) -> bool {
-    match command {
-        Command::Txn(txn) => !txn.watched.is_empty(),
-        // Replicas could not decode a transaction that contains such a command.
-        other => !other.can_be_nested(),
-    }
 }
 
 /// Appends a command, flattening a nested transaction. For a transaction, returns its number of commands.
@@ -435,10 +407,9 @@ fn failure_reply(reply: Reply) -> Value {
 async fn build_replies(
     call: &mut Call<'_>,
     pending: Vec<(Option<usize>, QueuedReply)>,
-    applied: (Vec<Reply>, u64),
-    started_at: Instant,
+    (replies, time_ms): (Vec<Reply>, u64),
+    started_ns: u64,
 ) -> Value {
-    let (replies, time_ms) = applied;
     let mut replies = replies.into_iter();
     let mut values = Vec::with_capacity(pending.len());
     let (mut reply_bytes, mut time_slice) = (0, YieldBudget::start());
@@ -461,10 +432,19 @@ async fn build_replies(
                 let found: Few<Reply> = replies.by_ref().take(count).collect();
                 build_read_reply(call, found, time_ms, builder).await
             }
-            other => data_reply(&call.context, other, &mut replies, time_ms),
+            QueuedReply::Write(counts, builder) => {
+                let own = counts.into_iter().filter_map(|count| match count {
+                    Some(count) => Some(Reply::Many(replies.by_ref().take(count).collect())),
+                    None => replies.next(),
+                });
+                builder.build(&call.context, own.map(|reply| Applied { reply, time_ms }).collect())
+            }
+            QueuedReply::Ready(value) => value,
+            // Unreachable: the commit has replaced these.
+            QueuedReply::Steps | QueuedReply::Publish(_) => Value::Error(ABORTED.to_owned()),
         };
         time_slice.yield_if_exhausted().await;
-        call.shared.metrics.record_call(row, &command_reply, started_at.elapsed());
+        call.shared.metrics.record_call(row, &command_reply, clock::since(started_ns));
         values.push(command_reply);
     }
     Value::Array(values)
@@ -487,32 +467,6 @@ async fn build_read_reply(
     let context = call.context;
     cost.build(call.shared, call.session, move || read_reply(&context, found.into_iter(), time_ms, builder))
         .await
-}
-
-/// Builds the reply to a queued data command, and consumes its share of the transaction's `replies`.
-fn data_reply(
-    context: &Context,
-    queued_reply: QueuedReply,
-    replies: &mut impl Iterator<Item = Reply>,
-    time_ms: u64,
-) -> Value {
-    match queued_reply {
-        QueuedReply::Ready(value) => value,
-        QueuedReply::Read(count, builder) => {
-            read_reply(context, replies.by_ref().take(count), time_ms, builder)
-        }
-        QueuedReply::Write(counts, builder) => {
-            let replies = counts.into_iter().filter_map(|count| match count {
-                Some(count) => Some(Reply::Many(replies.by_ref().take(count).collect())),
-                None => replies.next(),
-            });
-            builder.build(context, replies.map(|reply| Applied { reply, time_ms }).collect())
-        }
-        // Unreachable: the callers handle or exclude these.
-        QueuedReply::Steps | QueuedReply::Publish(_) | QueuedReply::Server(..) => {
-            Value::Error(ABORTED.to_owned())
-        }
-    }
 }
 
 /// Builds the reply to a read from the replies of its `Get` commands.

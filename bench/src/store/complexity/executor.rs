@@ -62,10 +62,7 @@ impl Executor {
         };
         match plan {
             Plan::Immediate(reply) => reply,
-            Plan::Read { keys, part, builder } => {
-                builder.build(&context, keys.iter().map(|key| self.read(key, &part)).collect())
-            }
-            Plan::ReadEach { reads, builder } => {
+            Plan::Read { reads, builder } => {
                 builder.build(&context, reads.iter().map(|(key, part)| self.read(key, part)).collect())
             }
             Plan::Write { commands, builder } => {
@@ -158,8 +155,7 @@ impl Executor {
     pub(super) fn logged_commands(&self, arguments: &[Bytes]) -> Vec<Command> {
         let get = |(key, part)| Command::Get(quorate_state::command::Get { key, part });
         match find(&arguments[0]).unwrap().plan(&self.context, &arguments[1..]).unwrap() {
-            Plan::Read { keys, part, .. } => keys.into_iter().map(|key| get((key, part.clone()))).collect(),
-            Plan::ReadEach { reads, .. } => reads.into_iter().map(get).collect(),
+            Plan::Read { reads, .. } => reads.into_iter().map(get).collect(),
             Plan::Write { commands, .. } if commands.iter().any(Command::may_be_too_costly) => Vec::new(),
             Plan::Write { commands, .. } if matches!(commands[..], [Command::Idempotent(_)]) => Vec::new(),
             Plan::Write { commands, .. } => commands

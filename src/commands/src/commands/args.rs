@@ -100,7 +100,7 @@ pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value +
         Some(entry) if is_collection(&entry) => rejected(&Rejection::WrongType),
         entry => to_reply(entry),
     };
-    read_metadata(key, string_reply).with_part(ValuePart::Full)
+    read_part(key, ValuePart::Full, string_reply)
 }
 
 /// Plans a read of the keys in `args`. `builder` gets a result for each, in which a key above the length limit is
@@ -113,7 +113,7 @@ pub(super) fn read_keys(
 ) -> Plan {
     let keys = storable_keys(context, args);
     if keys.len() == args.len() {
-        return Plan::Read { keys, part, builder };
+        return Plan::read(keys, part, builder);
     }
     let storable: Vec<bool> = args.iter().map(|arg| check_user_key(arg).is_ok()).collect();
     let builder = ReadReplyBuilder::new(move |context, found| {
@@ -127,7 +127,7 @@ pub(super) fn read_keys(
     if keys.is_empty() {
         Plan::Immediate(builder.build(context, Few::new()))
     } else {
-        Plan::Read { keys, part, builder }
+        Plan::read(keys, part, builder)
     }
 }
 
@@ -135,16 +135,25 @@ pub(super) fn is_collection(entry: &Entry) -> bool {
     matches!(entry.content, Content::Collection(_))
 }
 
-/// Plans a read of one key's metadata, without its value. `to_reply` receives the entry and the group time.
+/// Plans a read of one key's metadata, without its value.
 pub(super) fn read_metadata(
     key: Key,
     to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
 ) -> Plan {
-    let builder = ReadReplyBuilder::new(|context, mut found| match found.pop() {
-        Some(ReadResult { entry, time_ms }) => to_reply(context, entry, time_ms),
+    read_part(key, ValuePart::Metadata, to_reply)
+}
+
+/// Plans a read of a part of one key. `to_reply` receives the entry and the group time.
+pub(super) fn read_part(
+    key: Key,
+    part: ValuePart,
+    to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
+) -> Plan {
+    let builder = ReadReplyBuilder::new(|context, mut found| match found.first_mut() {
+        Some(found) => to_reply(context, found.entry.take(), found.time_ms),
         None => unexpected_reply(),
     });
-    Plan::Read { keys: Few::from([key]), part: ValuePart::Metadata, builder }
+    Plan::Read { reads: Few::from([(key, part)]), builder }
 }
 
 pub(super) fn read_value(

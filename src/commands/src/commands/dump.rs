@@ -7,7 +7,7 @@ use quorate_state::rdb::RdbValue;
 
 use super::args::{
     PlanResult, above_value_max, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata,
-    syntax_error, write_one,
+    read_part, syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
 use crate::plan::Context;
@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
-    let plan = read_metadata(key(context, name)?, move |context, entry, time_ms| {
+    Ok(read_part(key(context, name)?, ValuePart::Full, move |context, entry, time_ms| {
         let Some(Entry { value, mut content, .. }) = entry else { return Value::bulk_or_null(None) };
         content.shift_field_deadlines(context.wall_ms.cast_signed() - time_ms.cast_signed());
         let dumped = match content {
@@ -39,8 +39,7 @@ fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
             _ => RdbValue::String(value),
         };
         Value::bulk_or_null(Some(dumped.dump().into()))
-    });
-    Ok(plan.with_part(ValuePart::Full))
+    }))
 }
 
 /// The options of `RESTORE`.

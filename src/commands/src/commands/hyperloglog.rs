@@ -94,7 +94,7 @@ fn pfcount(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         Value::count(estimate(&merged))
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
+    Ok(Plan::read(keys(context, args)?, ValuePart::Full, builder))
 }
 
 fn pfmerge(context: &Context, args: &[Bytes]) -> PlanResult {

@@ -42,7 +42,7 @@ fn lcs(context: &Context, args: &[Bytes]) -> PlanResult {
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
         options.map_or_else(|error| error, |options| to_value(&a, &b, options))
     });
-    Ok(Plan::Read { keys, part: ValuePart::Full, builder })
+    Ok(Plan::read(keys, ValuePart::Full, builder))
 }
 
 impl LcsOptions {

@@ -7,7 +7,7 @@ use quorate_base::key::Key;
 use quorate_state::command::Content;
 use quorate_state::map::{Entry, ValuePart};
 
-use super::args::{PlanResult, arity_error, at_least, is_keyword, key, read_metadata, unknown_subcommand};
+use super::args::{PlanResult, arity_error, at_least, is_keyword, key, read_part, unknown_subcommand};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{AccessStatistic, Context, KeyspaceOp, Plan};
 use crate::protocol::Value;
@@ -76,8 +76,7 @@ fn object(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn of_value(key: Key, to_value: fn(&Entry) -> Value) -> Plan {
-    read_metadata(key, move |_, entry, _| entry.map_or(Value::Null, |entry| to_value(&entry)))
-        .with_part(ValuePart::Full)
+    read_part(key, ValuePart::Full, move |_, entry, _| entry.map_or(Value::Null, |entry| to_value(&entry)))
 }
 
 fn encoding(entry: &Entry) -> &'static str {

@@ -318,19 +318,20 @@ impl DataCommand {
     /// # Errors
     /// The error reply for invalid arguments.
     pub fn plan(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {
-        self.run_planner(context, args).or_else(|error| self.plan_overlong_read(context, args).ok_or(error))
+        match args.first() {
+            Some(name) if check_user_key(name).is_err() && self.spec.keys == KeyPositions::ONE => self
+                .run_planner(context, args)
+                .or_else(|error| self.plan_overlong_read(context, args).ok_or(error)),
+            _ => self.run_planner(context, args),
+        }
     }
 
     /// Plans the read of a single key above the length limit, which is never stored, as the read of a missing key.
     fn plan_overlong_read(&self, context: &Context, args: &[Bytes]) -> Option<Plan> {
-        let (name, rest) = args.split_first()?;
-        if self.spec.keys != KeyPositions::ONE || check_user_key(name).is_ok() {
-            return None;
-        }
         // The key does not affect the reply, so any valid one can stand in for it.
-        let renamed = [&[Bytes::new()][..], rest].concat();
-        let Ok(Plan::Read { part, builder, .. }) = self.run_planner(context, &renamed) else { return None };
-        Some(read_keys(context, &args[..1], part, builder))
+        let renamed = [&[Bytes::new()][..], &args[1..]].concat();
+        let Ok(Plan::Read { mut reads, builder }) = self.run_planner(context, &renamed) else { return None };
+        Some(read_keys(context, &args[..1], reads.pop()?.1, builder))
     }
 
     fn run_planner(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {

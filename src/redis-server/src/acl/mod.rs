@@ -126,10 +126,7 @@ pub(crate) fn check_plan(
     let decision = match plan {
         // The steps of a multi-step command are checked individually as they run.
         Plan::Immediate(_) | Plan::Steps(_) => Ok(()),
-        Plan::Read { keys, .. } => keys.iter().try_for_each(|key| caller.check_key(Verb::Read, key)),
-        Plan::ReadEach { reads, .. } => {
-            reads.iter().try_for_each(|(key, _)| caller.check_key(Verb::Read, key))
-        }
+        Plan::Read { reads, .. } => reads.iter().try_for_each(|(key, _)| caller.check_key(Verb::Read, key)),
         Plan::Write { commands, .. } => commands.iter().try_for_each(|command| caller.check_command(command)),
         Plan::Pop(takes, _) => takes.iter().try_for_each(|take| caller.check_command(&take.command)),
         Plan::Wait(WaitPlan::Lock(lock, _)) => caller.check_key(Verb::Write, &lock.key),

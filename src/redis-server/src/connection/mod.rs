@@ -227,6 +227,9 @@ impl Connection {
                 Ok(Some(frame)) => {
                     bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
                     frames.push(frame);
+                    if self.input.is_empty() {
+                        break;
+                    }
                 }
                 Ok(None) => break,
                 // The client speaks another protocol, so discard the commands parsed so far as well.

@@ -17,14 +17,15 @@ mod unbatched;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use quorate_base::blocking;
 use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
-use quorate_commands::commands::spec::{DataCommand, Property};
+use quorate_commands::commands::spec::Property;
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WaitPlan, WriteReplyBuilder};
+use quorate_commands::plan::{Context, ReadReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::config::Consistency;
@@ -38,47 +39,23 @@ use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
 use quorate_state::command::{Command, Reply};
 use quorate_state::map::ValuePart;
+use quorate_util::clock;
 use quorate_util::outcome::Outcome;
-use quorate_util::random;
 use tokio::time::Instant;
 use tracing::Span;
 
+use self::prepare::{Alone, Next};
 use self::run::{CommandRun, Step};
+use self::send_reply::is_large;
 use self::slow_request::RunStart;
 use crate::large_reply::BuildCost;
 use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
-    RESP_RUN_TXN_COMMANDS_MAX, RESP_YIELD_CHECK_BYTES,
+    RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX, RESP_YIELD_CHECK_BYTES,
 };
 use crate::reply::{read_reply, write_reply};
-use crate::server::ServerCommand;
+use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
-use crate::{RespShared, acl, command_table, transaction, waiting};
-
-/// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
-/// executed alone.
-enum PreparedCommand {
-    /// A command that needs nothing from the node.
-    Step(Step),
-    /// A read of keys in one group.
-    Read(Few<Key>, ValuePart, ReadReplyBuilder),
-    Write(Few<Command>, WriteReplyBuilder),
-    Server(ServerCommand),
-    Keyspace(KeyspaceOp),
-    Wait(WaitPlan),
-    /// A multi-step command, which is executed like a script.
-    Steps(&'static DataCommand),
-    /// A write with source keys. If it is too costly for the log, it is executed like a script, and later commands
-    /// must not overtake it.
-    Store(&'static DataCommand, Box<Command>, WriteReplyBuilder),
-    Pop(&'static DataCommand, Few<PopPlan>, Value),
-    /// A consistent read of keys in several groups.
-    CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
-    /// `XREAD`, which may block.
-    ReadStreams(&'static DataCommand),
-    /// `XREADGROUP` with `BLOCK`.
-    ReadGroup(&'static DataCommand, Few<Command>, WriteReplyBuilder),
-}
+use crate::{RespShared, acl, command_table, transaction};
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
 /// of the next command to execute. The caller provides the [`trace::scope`].
@@ -89,14 +66,14 @@ pub(crate) async fn execute_run(
     at: usize,
     out: &mut BytesMut,
 ) -> usize {
-    let started_at = Instant::now();
+    let started_ns = clock::boot_ns();
     let Some(node) = shared.node() else {
         let reply = Value::Error(errors::LOADING.to_owned());
         let entry = command_table::find(&frames[at][0]);
         shared.metrics.record_rejection(entry.map(|entry| entry.row), &reply);
         session.write_reply(&reply, out);
         session.on_transient_rejection(entry);
-        shared.metrics.record_latency(1, started_at.elapsed());
+        shared.metrics.record_latency(1, clock::since(started_ns));
         return at + 1;
     };
     let first = session.commands + 1;
@@ -115,8 +92,9 @@ pub(crate) async fn execute_run(
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
     let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let mut executor =
-        Executor { shared, node, context, caller, session, started_at, uncached: BTreeMap::new() };
+        Executor { shared, node, context, caller, session, started_ns, deadline, uncached: None };
     let next = {
         let mut work = pin!(executor.advance(frames, at, out));
         poll_fn(|cx| {
@@ -139,7 +117,7 @@ pub(crate) async fn execute_run(
     if is_authenticated {
         acl::charge_rate_limit(node.authenticator(), session, next - at);
     }
-    let elapsed = started_at.elapsed();
+    let elapsed = clock::since(started_ns);
     shared.metrics.record_latency((next - at) as u64, elapsed);
     node.record_latency(Protocol::Resp, &stats, elapsed);
     // A command that blocks is attempted in several runs, and completes only in the last one.
@@ -191,9 +169,11 @@ struct Executor<'a> {
     /// The connection's identity for the duration of this run.
     caller: Result<Caller, Denied>,
     session: &'a mut Session,
-    started_at: Instant,
+    /// When the run began, by the boot clock.
+    started_ns: u64,
+    deadline: Instant,
     /// Values that a read-through loader fetched for this run but may not cache.
-    uncached: BTreeMap<Key, LoadedKey>,
+    uncached: Option<BTreeMap<Key, LoadedKey>>,
 }
 
 impl Executor<'_> {
@@ -213,86 +193,32 @@ impl Executor<'_> {
                 }
             }
         }
-        let commands = frames.len() - at;
-        let mut run = CommandRun::new(commands);
         // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
-        let may_mix = commands > 1 && self.session.tracking.is_none() && !has_loader;
+        let may_mix = frames.len() - at > 1 && self.session.tracking.is_none() && !has_loader;
+        let mut run = CommandRun::new(frames.len() - at, may_mix);
         // A `local` read that follows a logged one could return an older value.
         let may_log_reads =
             may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
         let mut time_slice = YieldBudget::default();
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
-            let has = |property| entry.is_some_and(|entry| entry.spec.has(property));
-            if frame.len() > RESP_POOLED_ARGUMENTS_MAX || has(Property::SlowToPlan) {
+            if frame.len() > RESP_POOLED_ARGUMENTS_MAX
+                || entry.is_some_and(|entry| entry.spec.has(Property::SlowToPlan))
+            {
                 time_slice.yield_if_exhausted().await;
             }
-            let is_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
-            let is_queuing = self.session.queue.is_some();
+            run.is_next_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
-            if run.is_full() || !is_queuing && entry.is_some_and(|entry| run.excludes(entry, is_loggable)) {
+            if run.is_full() || self.session.queue.is_none() && entry.is_some_and(|entry| run.excludes(entry))
+            {
                 break;
             }
+            self.context.seed = self.session.next_seed();
             let row = entry.map(|entry| entry.row);
-            if !run.steps.is_empty() {
-                self.context.seed = random::bits64();
-            }
-            let prepared = self.prepare(entry, frame);
-            if !run.reserve_reads(self.node, &prepared) {
-                break;
-            }
-            match prepared {
-                PreparedCommand::Step(step) => run.push_step(row, step),
-                PreparedCommand::Read(..) if !is_loggable && !run.writes.is_empty() => break,
-                PreparedCommand::Read(keys, part, builder) => {
-                    run.is_read_only |= !is_loggable;
-                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
-                }
-                PreparedCommand::CrossGroupRead(keys, part, builder)
-                    if is_loggable && !run.writes.is_empty() =>
-                {
-                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
-                }
-                // A miss ends the run, so no write may follow this read.
-                PreparedCommand::Wait(WaitPlan::Fill(fill)) if run.writes.is_empty() => {
-                    run.is_read_only = true;
-                    let read = self.read(fill.key.clone(), ValuePart::Full);
-                    run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
-                    // The reads after a miss would be repeated, and count twice towards the rate limit.
-                    let is_missing =
-                        commands > 1 && self.node.estimate_read_bytes(&read.key, &read.part) == 0;
-                    run.reads.push(read);
-                    if is_missing {
-                        break;
-                    }
-                }
-                PreparedCommand::Write(..) if run.is_read_only => break,
-                PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
-                    run.needs_replies |= !has(Property::AsyncAck);
-                    run.push_write(row, Step::Write(1, builder), writes);
-                }
-                PreparedCommand::Write(writes, builder)
-                    if may_mix && writes.len() <= RESP_RUN_TXN_COMMANDS_MAX =>
-                {
-                    run.needs_replies = true;
-                    run.push_atomic_write(row, writes, builder);
-                }
-                // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
-                PreparedCommand::Write(writes, builder) if run.steps.is_empty() => {
-                    run.needs_replies = true;
-                    run.push_write(row, Step::Write(writes.len(), builder), writes);
-                    break;
-                }
-                // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
-                PreparedCommand::Server(ServerCommand::Multi)
-                    if may_mix && !is_queuing && self.session.watched.is_empty() =>
-                {
-                    self.session.begin_transaction();
-                    run.multi_at = Some(run.steps.len());
-                    run.push_step(row, Step::Ready(Value::OK));
-                }
-                PreparedCommand::Server(ServerCommand::Exec) if run.multi_at.is_some() => {
+            match self.add_to_run(&mut run, entry, frame) {
+                Next::Continue => {}
+                Next::Alone(Alone::Server(ServerCommand::Exec)) if run.multi_at.is_some() => {
                     let planned =
                         Box::pin(transaction::plan_batched(self.node, self.context, self.session)).await;
                     let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
@@ -300,32 +226,24 @@ impl Executor<'_> {
                     run.needs_replies = true;
                     run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
                 }
-                _ if !run.steps.is_empty() => break,
-                PreparedCommand::Server(ServerCommand::Eval(_)) => {
-                    self.session.client.record_command(row);
-                    return at + Box::pin(self.run_scripts(&frames[at..], out)).await;
+                Next::Alone(alone) if run.steps.is_empty() => {
+                    self.session.client.record_command(row, self.started_ns / 1_000_000);
+                    return at + Box::pin(self.run_alone(alone, row, &frames[at..], out)).await;
                 }
-                prepared => {
-                    self.session.client.record_command(row);
-                    let reply = Box::pin(self.execute_alone(prepared, frame)).await;
-                    if self.session.blocked.is_some() {
-                        return at;
-                    }
-                    let elapsed = self.started_at.elapsed();
-                    self.shared.metrics.record_call(row, reply.as_ref().unwrap_or(&Value::OK), elapsed);
-                    if let Some(reply) = reply {
-                        self.send_reply(reply, true, out).await;
-                    }
-                    return at + 1;
-                }
+                Next::Alone(_) | Next::End => break,
             }
         }
-        self.session.client.record_command(run.steps.last().and_then(|(row, _)| *row));
+        let last = run.steps.last().and_then(|(row, _)| *row);
+        self.session.client.record_command(last, self.started_ns / 1_000_000);
         at + self.finish(&mut run, out).await
     }
 
-    fn deadline(&self) -> Instant {
-        self.started_at + REQUEST_TIMEOUT_DEFAULT
+    fn elapsed(&self) -> Duration {
+        clock::since(self.started_ns)
+    }
+
+    fn call<'c>(&'c mut self, arguments: &'c [Bytes]) -> Call<'c> {
+        Call { shared: self.shared, node: self.node, context: self.context, session: self.session, arguments }
     }
 
     fn read(&self, key: Key, part: ValuePart) -> Read {
@@ -355,7 +273,7 @@ impl Executor<'_> {
         let mut largest_read = 0;
         let commands = run.steps.len();
         let (mut time_slice, mut unchecked_bytes) = (YieldBudget::default(), 0);
-        let elapsed = self.started_at.elapsed();
+        let elapsed = self.elapsed();
         for (completed, (row, step)) in run.steps.drain(..).enumerate() {
             let is_read = matches!(step, Step::Read(..));
             let reply = match step {
@@ -398,7 +316,8 @@ impl Executor<'_> {
                     read_reply(&self.context, results, shape)
                 }
                 Step::Exec(_, exec) => {
-                    exec.reply(self.shared, &self.context, next_result(&mut written), elapsed)
+                    let (result, started_ns) = (next_result(&mut written), self.started_ns);
+                    Box::pin(exec.reply(&mut self.call(&[]), result, started_ns)).await
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
             };
@@ -408,7 +327,11 @@ impl Executor<'_> {
                 self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
             }
             self.shared.metrics.record_call(row, &reply, elapsed);
-            self.send_reply(reply, completed + 1 == commands, out).await;
+            if is_large(&reply, bytes) {
+                Box::pin(self.send_reply(reply, completed + 1 == commands, out)).await;
+            } else {
+                self.write_small(&reply, bytes, out);
+            }
             unchecked_bytes += bytes;
             if unchecked_bytes >= RESP_YIELD_CHECK_BYTES {
                 unchecked_bytes = 0;
@@ -428,9 +351,9 @@ impl Executor<'_> {
     /// Executes the reads of a run, of which the first command has `first`. If those are all, they form a snapshot.
     async fn read_keys(&mut self, reads: &[Read], first: usize) -> Vec<Result<ReadOk>> {
         let mut found = if first > 1 && first == reads.len() {
-            self.node.read_consistent(reads, self.deadline()).await
+            self.node.read_consistent(reads, self.deadline).await
         } else {
-            self.node.read_pipeline(reads, first, self.deadline()).await.results
+            self.node.read_pipeline(reads, first, self.deadline).await.results
         };
         self.complete_uncached(reads, &mut found);
         if let Some(tracking) = &mut self.session.tracking {
@@ -476,9 +399,9 @@ impl Executor<'_> {
         let order = if is_ordered { Order::Pipeline } else { Order::PerGroup };
         let written = if run.steps.len() == 1 && run.writes.len() > 1 {
             // A command such as `DEL a b` cannot resume halfway.
-            Completed { results: self.node.write_many(&run.writes, self.deadline()).await, stop: None }
+            Completed { results: self.node.write_many(&run.writes, self.deadline).await, stop: None }
         } else {
-            self.node.write_pipeline(&run.writes, order, weakest, self.deadline()).await
+            self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await
         };
         self.session.has_async_write |=
             allows_async_ack && written.results.iter().flatten().any(|ok| ok.reply == Reply::Done);

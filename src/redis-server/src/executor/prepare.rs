@@ -1,24 +1,42 @@
-//! Validates a command, then plans it or queues it for `EXEC`.
+//! Validates a command, and adds it to the run or queues it for `EXEC`.
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::collections::block_timeout;
 use quorate_commands::commands::spec::{DataCommand, Permission, Property};
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, Plan};
+use quorate_commands::plan::{Context, Plan, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
+use quorate_state::map::ValuePart;
 
-use super::{Executor, PreparedCommand, Step};
+use super::Executor;
+use super::run::{CommandRun, Step};
+use crate::classify::{Route, classify, is_slow_to_plan};
 use crate::command_table::{CommandEntry, CommandKind};
-use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
+use crate::limits::{RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX};
 use crate::reply::{unknown_command, unknown_subcommand};
-use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
-use crate::{acl, databases, redirect, server, transaction};
+use crate::{acl, databases, redirect, server, transaction, waiting};
+
+/// What follows from offering a command to a run.
+pub(super) enum Next {
+    /// The command has joined the run, and so may the next one.
+    Continue,
+    /// The run ends, with or without the command.
+    End,
+    /// The command cannot join any run.
+    Alone(Alone),
+}
+
+/// A command that is executed alone.
+pub(super) enum Alone {
+    Server(ServerCommand),
+    Overlay(&'static DataCommand),
+    Planned(&'static DataCommand, Route, Box<Plan>),
+}
 
 impl Executor<'_> {
     /// Lets this node's cluster metadata catch up if a `SELECT` names a database that the node does not know yet.
@@ -33,35 +51,39 @@ impl Executor<'_> {
         let unlimited = Context { databases: NamespaceId::MAX, ..self.context };
         let Ok(database) = databases::parse_select(&unlimited, &frame[1..]) else { return };
         if database >= self.context.databases {
-            let (node, deadline) = (self.node, self.deadline());
-            node.namespaces().catch_up_to_database(database, deadline).await;
-            self.context.databases = node.namespaces().databases();
+            self.node.namespaces().catch_up_to_database(database, self.deadline).await;
+            self.context.databases = self.node.namespaces().databases();
         }
     }
 
-    /// Checks and plans a command. Changes nothing except the queue of a transaction.
-    pub(super) fn prepare(&mut self, entry: Option<&'static CommandEntry>, frame: &Frame) -> PreparedCommand {
+    /// Checks and plans a command, and adds it to the run if it can join. Changes nothing else but the open transaction.
+    pub(super) fn add_to_run(
+        &mut self,
+        run: &mut CommandRun,
+        entry: Option<&'static CommandEntry>,
+        frame: &Frame,
+    ) -> Next {
         let admitted = self.admit(entry, frame);
         let is_admitted = admitted.is_ok();
-        if let Ok(entry) = &admitted {
-            self.session.write_scope.include(write_scope(entry));
-        }
-        let reply = match admitted.and_then(|entry| self.plan_or_queue(entry, frame)) {
-            Ok(prepared) => return prepared,
+        let reply = match admitted.and_then(|entry| self.add_admitted(run, entry, frame)) {
+            Ok(next) => return next,
             Err(reply) => reply,
         };
         if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
             self.session.on_transient_rejection(entry);
         }
-        if frame.len() > 1
-            && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)))
-        {
-            return PreparedCommand::Step(Step::Rejected(transaction::abort(self.session)));
-        }
-        let is_executed = is_admitted && self.session.queue.is_none();
-        self.session.mark_transaction_aborted();
-        let step = if is_executed { Step::Ready(reply) } else { Step::Rejected(reply) };
-        PreparedCommand::Step(step)
+        let is_exec =
+            entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)));
+        let step = if is_exec && frame.len() > 1 {
+            Step::Rejected(transaction::abort(self.session))
+        } else if is_admitted && self.session.queue.is_none() {
+            Step::Ready(reply)
+        } else {
+            self.session.mark_transaction_aborted();
+            Step::Rejected(reply)
+        };
+        run.push_step(entry.map(|entry| entry.row), step);
+        Next::Continue
     }
 
     /// Checks arity, connection state, permissions and routing, without parsing the arguments.
@@ -113,50 +135,70 @@ impl Executor<'_> {
         Ok(entry)
     }
 
-    fn plan_or_queue(
+    fn add_admitted(
         &mut self,
+        run: &mut CommandRun,
         entry: &'static CommandEntry,
         frame: &Frame,
-    ) -> Result<PreparedCommand, Value> {
-        if let Some(queue) = &mut self.session.queue {
-            match entry.kind {
-                CommandKind::Server(ServerCommand::CacheInvalidate) => queue.has_invalidation = true,
-                // It would read invalidated values, and its writes would be invalidated.
-                CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_))
-                    if queue.has_invalidation =>
-                {
-                    return Err(Value::err(
-                        "CACHE.INVALIDATE takes effect after the commit; queue it after all other commands",
-                    ));
-                }
-                _ => {}
-            }
+    ) -> Result<Next, Value> {
+        self.session.write_scope.include(write_scope(entry));
+        if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) {
+            self.queue(entry, frame)?;
+            run.push_step(Some(entry.row), Step::Queued);
+            return Ok(Next::Continue);
         }
         match entry.kind {
-            CommandKind::Server(server)
-                if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) =>
+            CommandKind::Data(command) => self.add_data(run, entry.row, command, &frame[1..]),
+            // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
+            CommandKind::Server(ServerCommand::Multi)
+                if run.may_mix && self.session.queue.is_none() && self.session.watched.is_empty() =>
             {
-                if let Some(error) = server::transaction_rejection(entry.spec, &frame[1..]) {
-                    return Err(error);
+                if !run.reserve_earlier_reads(self.node) {
+                    return Ok(Next::End);
                 }
-                if let (ServerCommand::Select, Some(queue)) = (server, &mut self.session.queue) {
-                    queue.namespace =
-                        databases::parse_select(&self.context, &frame[1..]).ok().or(queue.namespace);
-                }
-                self.queue(frame)
+                self.session.begin_transaction();
+                run.multi_at = Some(run.steps.len());
+                run.push_step(Some(entry.row), Step::Ready(Value::OK));
+                Ok(Next::Continue)
             }
-            CommandKind::Server(server) => Ok(PreparedCommand::Server(server)),
-            CommandKind::Data(command) if self.session.queue.is_some() => self.queue_data(command, frame),
-            CommandKind::Data(command) => self.plan(command, &frame[1..]),
+            CommandKind::Server(server) => Ok(Next::Alone(Alone::Server(server))),
         }
     }
 
-    fn queue(&mut self, frame: &Frame) -> Result<PreparedCommand, Value> {
-        if let Some(queue) = &mut self.session.queue {
-            queue.push(frame)?;
+    /// Queues a command for `EXEC`, unless it is not allowed. As in Redis, other errors are reported by `EXEC`.
+    fn queue(&mut self, entry: &CommandEntry, frame: &Frame) -> Result<(), Value> {
+        let (context, arguments) = (self.queue_context(), &frame[1..]);
+        let Some(queue) = &mut self.session.queue else { return Ok(()) };
+        // It would read invalidated values, and its writes would be invalidated.
+        if queue.has_invalidation
+            && matches!(entry.kind, CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_)))
+        {
+            return Err(Value::err(
+                "CACHE.INVALIDATE takes effect after the commit; queue it after all other commands",
+            ));
         }
+        if let Some(error) = server::transaction_rejection(entry.spec, arguments) {
+            return Err(error);
+        }
+        match entry.kind {
+            CommandKind::Server(ServerCommand::CacheInvalidate) => queue.has_invalidation = true,
+            CommandKind::Server(ServerCommand::Select) => {
+                queue.namespace = databases::parse_select(&context, arguments).ok().or(queue.namespace);
+            }
+            // Otherwise the worker thread checks the permission when it plans the command.
+            CommandKind::Data(command) if !is_slow_to_plan(entry.spec, arguments) => {
+                if let Ok(plan) = command.plan(&context, arguments) {
+                    acl::check_plan(self.node.authenticator(), &self.caller, entry.spec, &context, &plan)?;
+                    if let Plan::Wait(_) = plan {
+                        return Err(errors::not_in_transaction());
+                    }
+                }
+            }
+            _ => {}
+        }
+        queue.push(frame)?;
         self.session.publish_queue_len();
-        Ok(PreparedCommand::Step(Step::Queued))
+        Ok(())
     }
 
     /// Returns the context of the next command, which a queued `SELECT` may have changed.
@@ -165,56 +207,77 @@ impl Executor<'_> {
         Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
     }
 
-    /// Queues a data command, unless the caller lacks permission for it. As in Redis, other errors are
-    /// reported by `EXEC`.
-    fn queue_data(&mut self, command: &'static DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
-        if let Some(error) = server::transaction_rejection(&command.spec, &frame[1..]) {
-            return Err(error);
+    fn add_data(
+        &mut self,
+        run: &mut CommandRun,
+        row: usize,
+        command: &'static DataCommand,
+        arguments: &[Bytes],
+    ) -> Result<Next, Value> {
+        let (node, spec, row) = (self.node, &command.spec, Some(row));
+        if is_slow_to_plan(spec, arguments) {
+            return Ok(Next::Alone(Alone::Overlay(command)));
         }
-        // The worker thread checks the permission when it plans the command.
-        if is_slow_to_plan(&command.spec, &frame[1..]) {
-            return self.queue(frame);
+        // A plan is large, so it stays where the planner has put it.
+        let planned = command.plan(&self.context, arguments);
+        let mut route = Route::Shared;
+        if let Ok(plan) = &planned {
+            databases::check_plan(node, &self.context, plan)?;
+            acl::check_plan(node.authenticator(), &self.caller, spec, &self.context, plan)?;
+            route = classify(node, (spec, arguments), plan, &mut self.session.decoded_charge);
         }
-        let context = self.queue_context();
-        let plan = command.plan(&context, &frame[1..]);
-        if let Ok(plan) = &plan {
-            acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &context, plan)?;
-        }
-        if let Ok(Plan::Wait(_)) = plan {
-            return Err(errors::not_in_transaction());
-        }
-        self.queue(frame)
-    }
-
-    fn plan(&mut self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
-        if is_slow_to_plan(&command.spec, arguments) {
-            return Ok(PreparedCommand::Steps(command));
-        }
-        let plan = databases::plan(self.node, command, &self.context, arguments)?;
-        acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
-        if is_offloaded(self.node, &command.spec, &plan) {
-            return Ok(PreparedCommand::Steps(command));
-        }
-        charge_decoded(&mut self.session.decoded_charge, &command.spec, &plan);
-        Ok(match plan {
-            Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value)),
-            Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {
-                PreparedCommand::CrossGroupRead(keys, part, builder)
+        match planned {
+            Err(error) => return Err(error),
+            Ok(_) if route == Route::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),
+            Ok(Plan::Immediate(value)) => run.push_step(row, Step::Ready(value)),
+            Ok(Plan::Read { ref reads, .. })
+                if route == Route::Shared
+                    && !run.writes.is_empty()
+                    && !run.reserve_logged_reads(node, reads) =>
+            {
+                return Ok(Next::End);
             }
-            Plan::Read { keys, part, builder } => PreparedCommand::Read(keys, part, builder),
-            Plan::ReadEach { .. } => PreparedCommand::ReadStreams(command),
-            Plan::Write { commands, builder } if block_timeout(&command.spec, arguments).is_some() => {
-                PreparedCommand::ReadGroup(command, commands, builder)
+            // Outside the log, keys in several groups need a snapshot of their own.
+            Ok(Plan::Read { mut reads, builder })
+                if route == Route::Shared
+                    && (reads.len() == 1
+                        || !run.writes.is_empty()
+                        || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
+            {
+                run.is_read_only |= !run.is_next_loggable;
+                run.push_read(row, reads.drain(..).map(|(key, part)| self.read(key, part)), builder);
             }
-            Plan::Write { commands, builder } if commands.len() == 1 && commands[0].may_be_too_costly() => {
-                PreparedCommand::Store(command, Box::new(commands[0].clone()), builder)
+            // A miss ends the run, so no write may follow this read.
+            Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {
+                run.is_read_only = true;
+                let read = self.read(fill.key.clone(), ValuePart::Full);
+                run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
+                // The reads after a miss would be repeated, and count twice towards the rate limit.
+                let is_missing = run.capacity > 1 && node.estimate_read_bytes(&read.key, &read.part) == 0;
+                run.reads.push(read);
+                return Ok(if is_missing { Next::End } else { Next::Continue });
             }
-            Plan::Write { commands, builder } => PreparedCommand::Write(commands, builder),
-            Plan::Keyspace(keyspace) => PreparedCommand::Keyspace(keyspace),
-            Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
-            Plan::Wait(wait) => PreparedCommand::Wait(wait),
-            Plan::Steps(_) => PreparedCommand::Steps(command),
-        })
+            Ok(Plan::Write { commands, builder }) if matches!(route, Route::Shared | Route::Conditional) => {
+                if run.is_read_only || !run.reserve_earlier_reads(node) {
+                    return Ok(Next::End);
+                }
+                if commands.len() == 1 {
+                    run.needs_replies |= !spec.has(Property::AsyncAck);
+                    run.push_write(row, Step::Write(1, builder), commands);
+                } else if run.may_mix && commands.len() <= RESP_RUN_TXN_COMMANDS_MAX {
+                    run.push_atomic_write(row, commands, builder);
+                } else {
+                    // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
+                    if run.steps.is_empty() {
+                        run.needs_replies = true;
+                        run.push_write(row, Step::Write(commands.len(), builder), commands);
+                    }
+                    return Ok(Next::End);
+                }
+            }
+            Ok(plan) => return Ok(Next::Alone(Alone::Planned(command, route, Box::new(plan)))),
+        }
+        Ok(Next::Continue)
     }
 }
 

@@ -34,10 +34,10 @@ impl Executor<'_> {
                 break;
             }
         }
-        let loaded = self.node.read_through().load(&keys, self.deadline()).await;
+        let loaded = self.node.read_through().load(&keys, self.deadline).await;
         for (key, loaded) in keys.into_iter().zip(&loaded) {
             if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
-                self.uncached.insert(key, uncached.clone());
+                self.uncached.get_or_insert_default().insert(key, uncached.clone());
             }
         }
         let failed = loaded.iter().position(Result::is_err);
@@ -54,11 +54,9 @@ impl Executor<'_> {
         reads: &[Read],
         found: &mut [quorate_common::error::Result<ReadOk>],
     ) {
-        if self.uncached.is_empty() {
-            return;
-        }
+        let Some(uncached) = &self.uncached else { return };
         for (read, found) in reads.iter().zip(found) {
-            if let (Some(value), Ok(found)) = (self.uncached.get(&read.key), found) {
+            if let (Some(value), Ok(found)) = (uncached.get(&read.key), found) {
                 value.clone().complete(found);
             }
         }
@@ -67,8 +65,8 @@ impl Executor<'_> {
     /// Sends a tracking client invalidations for the uncached values. They are not stored, so no write would
     /// ever invalidate them.
     pub(super) fn invalidate_uncached(&mut self, out: &mut BytesMut) {
-        if self.session.tracking.is_some() && !self.uncached.is_empty() {
-            let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
+        if let Some(uncached) = self.uncached.as_ref().filter(|_| self.session.tracking.is_some()) {
+            let keys = uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
             self.session.write_push(PushMessage::Invalidation(Some(keys)), &self.shared.broker, out);
         }
     }

@@ -4,14 +4,15 @@
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
 //! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
 
+use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::Read;
 use quorate_state::command::{Command, Get, Txn};
+use quorate_state::map::ValuePart;
 
-use super::PreparedCommand;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
     RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
@@ -50,7 +51,11 @@ pub(super) struct CommandRun {
     /// The index of the `MULTI` of the open transaction, if it is in this run.
     pub(super) multi_at: Option<usize>,
     /// The number of commands that could join the run.
-    capacity: usize,
+    pub(super) capacity: usize,
+    /// Whether reads, writes and `MULTI` blocks may share the run.
+    pub(super) may_mix: bool,
+    /// Whether the command that is offered next is a read that may go through the log.
+    pub(super) is_next_loggable: bool,
     /// The number of store commands whose keys are in several slots.
     cross_slot: usize,
     /// How many of those may need a cross-group transaction of their own.
@@ -61,16 +66,16 @@ pub(super) struct CommandRun {
 }
 
 impl CommandRun {
-    pub(super) fn new(capacity: usize) -> Self {
-        Self { capacity, ..Self::default() }
+    pub(super) fn new(capacity: usize, may_mix: bool) -> Self {
+        Self { capacity, may_mix, ..Self::default() }
     }
 
     /// Returns whether the name of a command outside `MULTI` shows that it cannot join the run.
-    pub(super) fn excludes(&self, entry: &CommandEntry, is_loggable: bool) -> bool {
+    pub(super) fn excludes(&self, entry: &CommandEntry) -> bool {
         if entry.writes || matches!(entry.kind, CommandKind::Server(ServerCommand::Multi)) {
             self.is_read_only
         } else {
-            !self.writes.is_empty() && !is_loggable
+            !self.writes.is_empty() && !self.is_next_loggable
         }
     }
 
@@ -81,31 +86,18 @@ impl CommandRun {
             || self.read_bytes > RESP_RUN_READ_BYTES_MAX
     }
 
-    /// Accounts for the reads that would be logged if `command` joined the run. Returns `false` if their values are too
-    /// large, in which case the run must end before the command. An empty run accepts every command.
-    pub(super) fn reserve_reads(&mut self, node: &ClusterNode, command: &PreparedCommand) -> bool {
-        let add_value = |total: usize, bytes: usize| {
-            (bytes <= RESP_LOGGED_VALUE_BYTES_MAX && total + bytes <= RESP_RUN_READ_BYTES_MAX)
-                .then_some(total + bytes)
-        };
-        let total = match command {
-            PreparedCommand::Read(keys, part, _) | PreparedCommand::CrossGroupRead(keys, part, _)
-                if !self.writes.is_empty() =>
-            {
-                keys.iter()
-                    .map(|key| node.estimate_read_bytes(key, part))
-                    .try_fold(self.read_bytes, add_value)
-            }
-            PreparedCommand::Write(..) | PreparedCommand::Server(ServerCommand::Multi)
-                if !self.is_read_only =>
-            {
-                let mut sizes = self.reads.iter().map(|read| node.estimate_read_bytes(&read.key, &read.part));
-                sizes.try_fold(self.read_bytes, add_value)
-            }
-            _ => return true,
-        };
-        self.read_bytes = total.unwrap_or(self.read_bytes);
-        total.is_some()
+    /// Accounts for reads that follow a write. Returns `false` if the run must end before them.
+    pub(super) fn reserve_logged_reads(&mut self, node: &ClusterNode, reads: &[(Key, ValuePart)]) -> bool {
+        let sizes = reads.iter().map(|(key, part)| node.estimate_read_bytes(key, part));
+        self.is_next_loggable && reserve(&mut self.read_bytes, sizes)
+    }
+
+    /// Accounts for the reads that a first write would move to the log. Returns `false` if the run must end before it.
+    pub(super) fn reserve_earlier_reads(&mut self, node: &ClusterNode) -> bool {
+        reserve(
+            &mut self.read_bytes,
+            self.reads.iter().map(|read| node.estimate_read_bytes(&read.key, &read.part)),
+        )
     }
 
     /// Accounts for the reads of a `MULTI` block. They are logged whatever their size, but may fill the run.
@@ -161,6 +153,7 @@ impl CommandRun {
         writes: Few<Command>,
         builder: WriteReplyBuilder,
     ) {
+        self.needs_replies = true;
         let txn = Command::Txn(Txn::new(Vec::new(), writes.into_vec()));
         self.push_write(row, Step::Write(1, builder.for_transaction()), Few::from([txn]));
     }
@@ -190,6 +183,15 @@ impl CommandRun {
         });
         starts.nth(index).expect("each step of a run that can stop has one write")
     }
+}
+
+/// Adds the sizes of values to `total`, unless one of them or the sum is too large for the log.
+fn reserve(total: &mut usize, mut sizes: impl Iterator<Item = usize>) -> bool {
+    let add = |sum: usize, bytes| {
+        Some(sum + bytes)
+            .filter(|sum| bytes <= RESP_LOGGED_VALUE_BYTES_MAX && *sum <= RESP_RUN_READ_BYTES_MAX)
+    };
+    sizes.try_fold(*total, add).map(|sum| *total = sum).is_some()
 }
 
 /// Converts the reads of one Redis command to a store command. Several keys are read atomically.

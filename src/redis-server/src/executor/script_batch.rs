@@ -11,7 +11,7 @@ use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::SCRIPT_BATCH_MAX;
 use crate::scripting::commands as script;
-use crate::server::{Call, EvalVariant, ServerCommand};
+use crate::server::{EvalVariant, ServerCommand};
 use crate::session::ListenerKind;
 
 impl Executor<'_> {
@@ -19,13 +19,11 @@ impl Executor<'_> {
     /// many were executed.
     pub(super) async fn run_scripts(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
         let calls = self.script_batch(frames);
-        let (shared, node, context) = (self.shared, self.node, self.context);
-        let mut call = Call { shared, node, context, session: self.session, arguments: &[] };
         let requests: Vec<(EvalVariant, &[_])> =
             calls.iter().map(|&(_, variant, frame)| (variant, &frame[1..])).collect();
-        let replies = script::eval_batch(&mut call, &requests).await;
+        let replies = script::eval_batch(&mut self.call(&[]), &requests).await;
         let executed = replies.len();
-        let elapsed = self.started_at.elapsed();
+        let elapsed = self.elapsed();
         for (at, ((entry, ..), reply)) in calls.iter().zip(replies).enumerate() {
             self.shared.metrics.record_call(Some(entry.row), &reply, elapsed);
             self.send_reply(reply, at + 1 == executed, out).await;

@@ -14,6 +14,11 @@ use crate::reply::read_reply;
 use crate::session::ReplyMode;
 use crate::waiting;
 
+/// Returns whether a reply of `bytes` is encoded in pieces.
+pub(super) fn is_large(reply: &Value, bytes: usize) -> bool {
+    bytes > HEAVY_STRING_BYTES && !reply.is_push() && !matches!(reply, Value::Error(_))
+}
+
 impl Executor<'_> {
     /// Builds the reply to a read, off the event loop if that takes long. That stops if the client has gone.
     pub(super) async fn build_read_reply(
@@ -43,7 +48,7 @@ impl Executor<'_> {
             Ok(Some(range)) => {
                 // From here on, only the node's frozen view may keep the collection alive.
                 drop(results);
-                self.shared.metrics.record_call(row, &Value::OK, self.started_at.elapsed());
+                self.shared.metrics.record_call(row, &Value::OK, self.elapsed());
                 let reply = LargeReply::of_range(range, self.session);
                 return self.send_large(reply, true, out).await;
             }
@@ -54,18 +59,25 @@ impl Executor<'_> {
             Ok(None) => self.build_read_reply(results, builder).await,
             Err(error) => errors::to_reply(&error),
         };
-        self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
+        self.shared.metrics.record_call(row, &reply, self.elapsed());
         self.send_reply(reply, true, out).await;
     }
 
     /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session as `large_reply`.
     pub(super) async fn send_reply(&mut self, reply: Value, is_last: bool, out: &mut BytesMut) {
         let bytes = reply.bytes();
-        if bytes > HEAVY_STRING_BYTES && !reply.is_push() && !matches!(reply, Value::Error(_)) {
+        if is_large(&reply, bytes) {
             let reply = LargeReply::of_value(reply, bytes, self.session);
             Box::pin(self.send_large(reply, is_last, out)).await;
-        } else if self.session.reply_mode != ReplyMode::On || self.session.reserve_output(out.len() + bytes) {
-            self.session.write_reply(&reply, out);
+        } else {
+            self.write_small(&reply, bytes, out);
+        }
+    }
+
+    /// Writes a reply of `bytes` that is not large, unless the client is evicted for it.
+    pub(super) fn write_small(&mut self, reply: &Value, bytes: usize, out: &mut BytesMut) {
+        if self.session.reply_mode != ReplyMode::On || self.session.reserve_output(out.len() + bytes) {
+            self.session.write_reply(reply, out);
         }
     }
 

@@ -3,9 +3,7 @@
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::task::Poll;
-use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_common::config::Config;
 

@@ -1,6 +1,10 @@
 //! Executes the commands that cannot share a run: server, keyspace, multi-step and blocking commands, and reads
 //! of keys in several groups.
 
+use std::borrow::Cow;
+
+use bytes::BytesMut;
+use quorate_base::key::Key;
 use quorate_commands::commands::collections::{
     block_timeout, dollar_id_positions, idle_reads, is_idle, last_id,
 };
@@ -12,95 +16,129 @@ use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
-use quorate_node::Read;
+use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use super::{Executor, PreparedCommand};
-use crate::blocking::{AttemptOutcome, BlockedCommand, after_attempt};
+use super::Executor;
+use super::prepare::Alone;
+use crate::blocking::{AttemptOutcome, after_attempt};
+use crate::classify::Route;
 use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
-use crate::server::Call;
+use crate::server::ServerCommand;
 use crate::{keyspace, server, waiting};
 
 impl Executor<'_> {
-    /// Executes a command that cannot share a run. Returns `None` if it blocks or has no reply.
-    pub(super) async fn execute_alone(&mut self, prepared: PreparedCommand, frame: &Frame) -> Option<Value> {
-        let (shared, node, context) = (self.shared, self.node, self.context);
-        match prepared {
-            PreparedCommand::Server(server) => {
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                server::run(server, &mut call).await
+    /// Executes the first of `frames`, and writes its reply. Returns the number of commands completed: none if it blocks,
+    /// and several if they are consecutive scripts.
+    pub(super) async fn run_alone(
+        &mut self,
+        alone: Alone,
+        row: Option<usize>,
+        frames: &[Frame],
+        out: &mut BytesMut,
+    ) -> usize {
+        let frame = &frames[0];
+        let reply = match alone {
+            Alone::Server(ServerCommand::Eval(_)) => return self.run_scripts(frames, out).await,
+            Alone::Server(server) => Box::pin(server::run(server, &mut self.call(&frame[1..]))).await,
+            Alone::Overlay(command) => Some(self.execute_on_overlay(command, frame).await),
+            Alone::Planned(command, route, plan) => {
+                Box::pin(self.execute_plan(command, route, *plan, frame)).await
             }
-            PreparedCommand::Steps(command) => {
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                Some(script::execute_steps(&mut call, command, frame).await)
-            }
-            PreparedCommand::ReadGroup(command, commands, builder) => {
-                let previous = self.session.blocked.take();
-                let attempted_at = Instant::now();
-                let reply = self.read_group(commands, builder, previous.is_none()).await;
-                self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
-            }
-            PreparedCommand::ReadStreams(command) => {
-                let previous = self.session.blocked.take();
-                let attempted_at = Instant::now();
-                let frame = match &previous {
+        };
+        if self.session.blocked.is_some() {
+            return 0;
+        }
+        self.shared.metrics.record_call(row, reply.as_ref().unwrap_or(&Value::OK), self.elapsed());
+        if let Some(reply) = reply {
+            self.send_reply(reply, true, out).await;
+        }
+        1
+    }
+
+    async fn execute_on_overlay(&mut self, command: &'static DataCommand, frame: &Frame) -> Value {
+        Box::pin(script::execute_steps(&mut self.call(&frame[1..]), command, frame)).await
+    }
+
+    /// Returns the reply to a plan, or `None` if the command blocks.
+    async fn execute_plan(
+        &mut self,
+        command: &'static DataCommand,
+        route: Route,
+        plan: Plan,
+        frame: &Frame,
+    ) -> Option<Value> {
+        let (node, context, attempted_at) = (self.node, self.context, Instant::now());
+        let (previous, mut frame) = (self.session.blocked.take(), Cow::Borrowed(frame));
+        let reply = match plan {
+            Plan::Read { .. } if route == Route::Blocking => {
+                frame = Cow::Owned(match &previous {
                     Some(blocked) => blocked.frame.clone(),
-                    None => match self.with_last_ids(frame).await {
+                    None => match self.with_last_ids(frame.into_owned()).await {
                         Ok(frame) => frame,
                         Err(error) => return Some(error),
                     },
-                };
+                });
                 // Plan again, because `$` has been replaced. The keys, which were authorized, are the same.
-                let reply = match command.plan(&context, &frame[1..]) {
-                    Ok(Plan::ReadEach { reads, builder }) => {
-                        let reads = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
-                        self.read_consistent(reads, builder).await
-                    }
+                match command.plan(&context, &frame[1..]) {
+                    Ok(Plan::Read { reads, builder }) => self.read_consistent(reads, builder).await,
                     Ok(_) => Value::err("internal error: unexpected plan"),
                     Err(error) => error,
-                };
-                self.reply_or_block(command, frame, previous, (attempted_at, reply))
-            }
-            PreparedCommand::Store(command, write, builder) => {
-                let keys: Vec<_> = write.keys().cloned().collect();
-                if !node.spans_groups(&keys) {
-                    let written = node.write(*write, self.deadline()).await;
-                    if !written.as_ref().is_ok_and(|ok| ok.reply == Reply::Rejected(Rejection::TooCostly)) {
-                        return Some(write_reply(&context, [written].into_iter(), builder));
-                    }
                 }
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                Some(script::execute_steps(&mut call, command, frame).await)
             }
-            PreparedCommand::Pop(command, takes, nothing) => {
-                let previous = self.session.blocked.take();
-                let attempted_at = Instant::now();
+            Plan::Write { commands, builder } if route == Route::Blocking => {
+                self.read_group(commands, builder, previous.is_none()).await
+            }
+            Plan::Pop(takes, nothing) => {
                 let read_deadline = match block_timeout(&command.spec, &frame[1..]) {
                     Some(_) => attempted_at + BLOCKED_READ_TIMEOUT,
-                    None => self.deadline(),
+                    None => self.deadline,
                 };
-                let reply = self.pop(takes, nothing, read_deadline).await;
-                self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
+                self.pop(takes, nothing, read_deadline).await
             }
-            PreparedCommand::Wait(plan) => {
-                Some(Box::pin(waiting::run(node, plan, None)).await.unwrap_or_else(Value::from))
+            Plan::Read { reads, builder } => return Some(self.read_consistent(reads, builder).await),
+            Plan::Write { commands, builder } => {
+                if !node.spans_groups(commands.iter().flat_map(Command::keys)) {
+                    let written = node.write_many(&commands, self.deadline).await;
+                    if !matches!(
+                        written[..],
+                        [Ok(WriteOk { reply: Reply::Rejected(Rejection::TooCostly), .. })]
+                    ) {
+                        return Some(write_reply(&context, written.into_iter(), builder));
+                    }
+                }
+                return Some(self.execute_on_overlay(command, &frame).await);
             }
-            PreparedCommand::Keyspace(keyspace) => {
-                Some(keyspace::run(node, &context, self.session, keyspace).await)
+            Plan::Wait(plan) => {
+                return Some(waiting::run(node, plan, None).await.unwrap_or_else(Value::from));
             }
-            PreparedCommand::CrossGroupRead(keys, part, builder) => {
-                let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-                Some(self.read_consistent(reads, builder).await)
+            Plan::Keyspace(keyspace) => {
+                return Some(keyspace::run(node, &context, self.session, keyspace).await);
             }
-            PreparedCommand::Step(_) | PreparedCommand::Read(..) | PreparedCommand::Write(..) => None,
+            Plan::Steps(_) => return Some(self.execute_on_overlay(command, &frame).await),
+            Plan::Immediate(value) => return Some(value),
+        };
+        match after_attempt(
+            &command.spec,
+            frame.into_owned(),
+            context.namespace,
+            previous,
+            (attempted_at, reply),
+        ) {
+            AttemptOutcome::Finished(reply) => Some(reply),
+            AttemptOutcome::Blocked(blocked) => {
+                self.session.blocked = Some(blocked);
+                None
+            }
         }
     }
 
-    async fn read_consistent(&mut self, reads: Vec<Read>, builder: ReadReplyBuilder) -> Value {
+    async fn read_consistent(&mut self, reads: Few<(Key, ValuePart)>, builder: ReadReplyBuilder) -> Value {
+        let reads: Vec<Read> = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
         let found = self.read_keys(&reads, reads.len()).await;
         self.build_read_reply(found, builder).await
     }
@@ -117,21 +155,15 @@ impl Executor<'_> {
         if !is_first && let Some(reply) = self.reply_if_idle(&command).await {
             return reply;
         }
-        let written = self.node.write(command, self.deadline()).await;
+        let written = self.node.write(command, self.deadline).await;
         write_reply(&self.context, [written].into_iter(), builder)
     }
 
     async fn reply_if_idle(&self, command: &Command) -> Option<Value> {
         // A stale read could miss the entry for which the client was woken.
-        let reads = idle_reads(command)
-            .map(|(key, part)| Read {
-                key,
-                consistency: Consistency::Linearizable,
-                max_staleness: None,
-                part,
-            })
-            .collect();
-        let found = self.node.read_many(reads, self.deadline()).await;
+        let reads =
+            idle_reads(command).map(|(key, part)| Read::new(key, Consistency::Linearizable, part)).collect();
+        let found = self.node.read_many(reads, self.deadline).await;
         if let Some(error) = found.iter().find_map(|found| found.as_ref().err()) {
             return Some(errors::to_reply(error));
         }
@@ -144,12 +176,11 @@ impl Executor<'_> {
 
     /// Replaces each `$` in a blocking `XREAD` with the stream's last id, so that an entry added between two
     /// attempts is not missed.
-    async fn with_last_ids(&self, frame: &Frame) -> Result<Frame, Value> {
-        let mut frame = frame.clone();
+    async fn with_last_ids(&self, mut frame: Frame) -> Result<Frame, Value> {
         for (key, id) in dollar_id_positions(&frame) {
-            let Plan::Read { keys, part, builder } = last_id(&self.context, &frame[key])? else { continue };
-            let reads = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-            let mut found = self.node.read_many(reads, self.deadline()).await;
+            let Plan::Read { reads, builder } = last_id(&self.context, &frame[key])? else { continue };
+            let reads = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
+            let mut found = self.node.read_many(reads, self.deadline).await;
             match read_reply(&self.context, &mut found, builder) {
                 Value::Bulk(last) => frame[id] = last,
                 error => return Err(error),
@@ -169,28 +200,12 @@ impl Executor<'_> {
                 Ok(_) => {}
                 Err(error) => return errors::to_reply(&error),
             }
-            let written = self.node.write(command, self.deadline()).await;
+            let written = self.node.write(command, self.deadline).await;
             let reply = write_reply(&self.context, [written].into_iter(), builder);
             if !reply.is_null() {
                 return reply;
             }
         }
         empty_reply
-    }
-
-    fn reply_or_block(
-        &mut self,
-        command: &DataCommand,
-        frame: Frame,
-        previous: Option<BlockedCommand>,
-        attempt: (Instant, Value),
-    ) -> Option<Value> {
-        match after_attempt(&command.spec, frame, self.context.namespace, previous, attempt) {
-            AttemptOutcome::Finished(reply) => Some(reply),
-            AttemptOutcome::Blocked(blocked) => {
-                self.session.blocked = Some(blocked);
-                None
-            }
-        }
     }
 }

@@ -13,7 +13,6 @@ pub(crate) mod commands;
 mod execute;
 mod forward;
 pub(crate) mod functions;
-pub(crate) mod offload;
 mod overlay;
 mod queues;
 mod scheduler;

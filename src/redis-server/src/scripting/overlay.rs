@@ -483,7 +483,8 @@ impl Overlay {
 
     fn plan(&self, command: &DataCommand, arguments: &[Bytes]) -> Result<Plan, Value> {
         let context = Context { seed: random::bits64(), ..self.context };
-        let plan = databases::plan(&self.node, command, &context, arguments)?;
+        let plan = command.plan(&context, arguments)?;
+        databases::check_plan(&self.node, &context, &plan)?;
         acl::check_plan(self.node.authenticator(), &self.actor.caller, &command.spec, &self.context, &plan)?;
         Ok(plan)
     }
@@ -497,12 +498,8 @@ impl Overlay {
         let plan = self.plan(command, arguments)?;
         match plan {
             Plan::Immediate(value) => Ok(value),
-            Plan::Read { keys, part, builder } => {
-                let found = self.read_parts(keys.iter().map(|key| (key, &part)))?;
-                Ok(builder.build(&self.context, found))
-            }
-            Plan::ReadEach { reads, builder } => {
-                let found = self.read_parts(reads.iter().map(|(key, part)| (key, part)))?;
+            Plan::Read { reads, builder } => {
+                let found = self.read_parts(&reads)?;
                 Ok(builder.build(&self.context, found))
             }
             Plan::Write { commands, builder } => {
@@ -541,11 +538,8 @@ impl Overlay {
         }
     }
 
-    fn read_parts<'k>(
-        &mut self,
-        reads: impl Iterator<Item = (&'k Key, &'k ValuePart)> + Clone,
-    ) -> Result<Few<ReadResult>, Value> {
-        self.ensure_loaded(reads.clone().map(|(key, _)| key))?;
+    fn read_parts(&mut self, reads: &[(Key, ValuePart)]) -> Result<Few<ReadResult>, Value> {
+        self.ensure_loaded(reads.iter().map(|(key, _)| key))?;
         let (time_ms, mut budget) = (self.scratch.time_ms(), ReplyBudget::default());
         let mut found = Few::new();
         for (key, part) in reads {

@@ -227,7 +227,7 @@ fn httl(context: &Context, args: &[Bytes], in_unit: fn(u64, u64) -> u64) -> Plan
             None => unexpected_reply(),
         }
     });
-    Ok(Plan::Read { keys: Few::from([key(context, name)?]), part, builder })
+    Ok(Plan::Read { reads: Few::from([(key(context, name)?, part)]), builder })
 }
 
 fn plan_parsed(

@@ -113,7 +113,7 @@ fn plan_read(
                 .execute_read(None, &mut ReplyBudget::default())
                 .map_or_else(|rejection| rejected(&rejection), to_value),
         });
-    Plan::Read { keys: Few::from([key]), part, builder }
+    Plan::Read { reads: Few::from([(key, part)]), builder }
 }
 
 /// Converts the reply of a collection command.

@@ -101,7 +101,7 @@ pub(super) fn read_sets(
         };
         found.into_iter().map(set).collect::<Result<_, _>>().map_or_else(|error| error, to_reply)
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
+    Ok(Plan::read(keys(context, args)?, ValuePart::Full, builder))
 }
 
 fn store_sets(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {

@@ -192,10 +192,10 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
 /// Returns the plan with `message` in place of the store's `NOGROUP` error, which does not name the key and the group.
 fn with_group_error(plan: Plan, message: impl FnOnce() -> String + Send + 'static) -> Plan {
     match plan {
-        Plan::Read { keys, part, builder } => {
+        Plan::Read { reads, builder } => {
             let builder =
                 ReadReplyBuilder::new(|context, found| group_error(builder.build(context, found), message));
-            Plan::Read { keys, part, builder }
+            Plan::Read { reads, builder }
         }
         Plan::Write { commands, builder } => {
             let builder =
@@ -310,7 +310,7 @@ pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
 fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
     let StreamArguments { count, streams, .. } = StreamArguments::from_args(args, false)?;
     let count = Bytes::from(count.to_string());
-    let (mut reads, mut builders) = (Vec::new(), Vec::new());
+    let (mut reads, mut builders) = (Few::new(), Vec::new());
     for (key, id) in &streams {
         let planned = if id == "$" || id == ">" {
             // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
@@ -318,8 +318,8 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
         } else {
             plan("xread", context, &[key.clone(), id.clone(), count.clone()])
         };
-        let Plan::Read { keys, part, builder } = planned? else { return Err(unexpected_reply()) };
-        reads.extend(keys.into_iter().map(|key| (key, part.clone())));
+        let Plan::Read { reads: own, builder } = planned? else { return Err(unexpected_reply()) };
+        reads.extend(own);
         builders.push(builder);
     }
     let builder = ReadReplyBuilder::new(move |context, results| {
@@ -344,7 +344,7 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         entries_by_stream(found)
     });
-    Ok(Plan::ReadEach { reads, builder })
+    Ok(Plan::Read { reads, builder })
 }
 
 fn xreadgroup(context: &Context, args: &[Bytes]) -> PlanResult {

@@ -79,13 +79,7 @@ impl Server {
         let context = self.context;
         match plan {
             Plan::Immediate(reply) => reply,
-            Plan::Read { keys, part, builder } => {
-                self.apply(None);
-                let time_ms = self.map.time_ms();
-                let found = keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms });
-                builder.build(&context, found.collect())
-            }
-            Plan::ReadEach { reads, builder } => {
+            Plan::Read { reads, builder } => {
                 self.apply(None);
                 let time_ms = self.map.time_ms();
                 let found =

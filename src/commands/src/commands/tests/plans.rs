@@ -70,7 +70,8 @@ fn multi_key_deletes_and_reads_are_planned_per_key() {
     assert_eq!(write_kinds("DEL a b a"), ["delete", "delete", "delete"]);
     assert_eq!(write_kinds("UNLINK a"), ["delete"]);
     for line in ["MGET a b", "EXISTS a b", "TOUCH a b", "LCS a b"] {
-        let Plan::Read { keys, .. } = plan(line) else { panic!("{line}") };
+        let Plan::Read { reads, .. } = plan(line) else { panic!("{line}") };
+        let keys: Vec<Key> = reads.into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys[..], ["a", "b"].map(|key| Key::new(0, key.as_bytes()).unwrap()), "{line}");
     }
 }
@@ -78,7 +79,8 @@ fn multi_key_deletes_and_reads_are_planned_per_key() {
 /// A large value is not fetched if only its metadata is needed.
 #[test]
 fn reads_fetch_only_what_the_reply_needs() {
-    let requested = |line| if let Plan::Read { part, .. } = plan(line) { part } else { panic!("{line}") };
+    let requested =
+        |line| if let Plan::Read { reads, .. } = plan(line) { reads[0].1.clone() } else { panic!("{line}") };
     for line in ["EXISTS a", "TTL a", "PTTL a", "EXPIRETIME a", "TYPE a", "STRLEN a"] {
         assert_eq!(requested(line), ValuePart::Metadata, "{line}");
     }
@@ -93,7 +95,7 @@ fn write_flag_matches_plan() {
         let args: Vec<Bytes> = (0..command.spec.arity.unsigned_abs() - 1).map(|_| "1".into()).collect();
         let writes = match command.plan(&CONTEXT, &args) {
             Ok(Plan::Write { .. } | Plan::Keyspace(KeyspaceOp::Flush | KeyspaceOp::FlushAll)) => true,
-            Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::ReadEach { .. } | Plan::Keyspace(_)) => false,
+            Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::Keyspace(_)) => false,
             // Errors come from calls like `COPY 1 1` and `OBJECT 1`. In a multi-step command, each step has
             // its own flags.
             Err(_) | Ok(Plan::Steps(_) | Plan::Pop(..) | Plan::Wait(_)) => command.spec.writes(),
