@@ -80,6 +80,7 @@ impl<'a> From<KeyRef<'a>> for KeyLocation<'a> {
 }
 
 impl<'a> From<&'a Key> for KeyRef<'a> {
+    #[inline]
     fn from(key: &'a Key) -> Self {
         Self { namespace: key.namespace(), user_key: key.user_key() }
     }

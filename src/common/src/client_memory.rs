@@ -33,16 +33,21 @@ pub fn current_client_buffer() -> Option<MemoryCharge> {
 ///
 /// Call it just before building a reply that may be large. An evicted client frees its memory only when its task runs
 /// again, and every task that is scheduled before it could build a reply in the meantime.
-#[inline]
 pub async fn wait_for_evictions() {
-    let is_pending = |account: &Arc<ClientAccount>| {
-        let memory = &account.memory;
-        !account.is_evicted() && memory.releasing.load(Relaxed) > 0 && memory.used() > memory.limit()
-    };
-    while CURRENT_CLIENT.try_with(is_pending).unwrap_or(false) {
+    while are_evictions_pending() {
         // Boxing keeps the timer out of the future of every read.
         Box::pin(tokio::time::sleep(CLIENT_EVICTION_POLL)).await;
     }
+}
+
+/// Returns whether [`wait_for_evictions`] would wait.
+#[inline]
+pub fn are_evictions_pending() -> bool {
+    let is_pending = |account: &Arc<ClientAccount>| {
+        let memory = &account.memory;
+        memory.releasing.load(Relaxed) > 0 && !account.is_evicted() && memory.used() > memory.limit()
+    };
+    CURRENT_CLIENT.try_with(is_pending).unwrap_or(false)
 }
 
 /// The memory that all clients of a node use, and its limit.

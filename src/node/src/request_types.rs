@@ -6,7 +6,7 @@ use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_state::command::{Condition, Reply};
-use quorate_state::map::{Entry, ValuePart};
+use quorate_state::map::{Entry, KeyRead, ValuePart};
 
 pub use quorate_common::Few;
 pub use quorate_common::config::Consistency;
@@ -29,6 +29,16 @@ impl Read {
     /// Returns a read without a limit on staleness.
     pub fn new(key: Key, consistency: Consistency, part: ValuePart) -> Self {
         Self { key, consistency, max_staleness: None, part }
+    }
+}
+
+impl KeyRead for Read {
+    fn key(&self) -> &Key {
+        &self.key
+    }
+
+    fn part(&self) -> &ValuePart {
+        &self.part
     }
 }
 

@@ -50,6 +50,24 @@ impl DeferredRead {
     }
 }
 
+/// A request for a part of a key's value.
+pub trait KeyRead {
+    /// Returns the key.
+    fn key(&self) -> &Key;
+    /// Returns the part.
+    fn part(&self) -> &ValuePart;
+}
+
+impl<K: Borrow<Key>> KeyRead for (K, ValuePart) {
+    fn key(&self) -> &Key {
+        self.0.borrow()
+    }
+
+    fn part(&self) -> &ValuePart {
+        &self.1
+    }
+}
+
 impl TtlMap {
     /// Returns the work of one pass over the value of a key, in bytes. Only a compressed string needs such a pass.
     pub(crate) fn scan_bytes(&self, key: &Key) -> usize {
@@ -67,7 +85,7 @@ impl TtlMap {
         self.get_or_defer_at(KeyLocation::of(key), key, part)
     }
 
-    #[inline]
+    #[inline(always)]
     fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
         match self.view().look_up(at) {
             FoundInPlace::Hit(ref found) => Lookup::Hit(read_or_defer(found, key, part)),
@@ -76,38 +94,44 @@ impl TtlMap {
         }
     }
 
-    /// Reads keys in order, like [`Self::get_or_defer`], and calls `on_hit` with the index and the position of each one
-    /// that exists. Stops after [`READ_WORK_BYTES_MAX`] of work, or before the results exceed `bytes_max`, but returns at
-    /// least one. This is faster than single lookups because of prefetching.
-    pub fn get_many(
+    /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's position to `on_result`.
+    /// Stops when that returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the results exceed `bytes_max`, but
+    /// executes at least one. This is faster than single lookups because of prefetching.
+    #[inline]
+    pub fn get_many<R: KeyRead>(
         &self,
-        keys: &[(impl Borrow<Key>, ValuePart)],
+        reads: &[R],
         bytes_max: usize,
-        mut on_hit: impl FnMut(usize, Position),
-    ) -> Vec<Lookup> {
-        let (mut bytes, mut work_bytes, mut found) = (0, 0, Vec::with_capacity(keys.len()));
-        let mut locations = Vec::new();
-        for chunk in keys.chunks(PREFETCH_BATCH) {
-            self.locate(chunk.iter().map(|(key, _)| Some(key.borrow())), &mut locations);
-            for (index, (key, part)) in chunk.iter().enumerate() {
-                let key = key.borrow();
-                let at = locations.get(index).copied().flatten().unwrap_or_else(|| KeyLocation::of(key));
-                let count = found.len();
-                if let Lookup::Hit(entry) = found.push_mut(self.get_or_defer_at(at, key, part)) {
-                    bytes += entry.unshared_bytes();
-                    if bytes > bytes_max && count > 0 {
-                        found.pop();
-                        return found;
-                    }
-                    on_hit(count, Position { slot: at.slot, hash: at.hash });
-                }
-                work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
-                if work_bytes > READ_WORK_BYTES_MAX {
-                    return found;
+        mut on_result: impl FnMut(&R, Lookup, Position) -> bool,
+    ) {
+        let (mut bytes, mut work_bytes, mut locations) = (0, 0, Vec::new());
+        for (index, read) in reads.iter().enumerate() {
+            if index % PREFETCH_BATCH == 0 {
+                self.locate(
+                    reads[index..].iter().take(PREFETCH_BATCH).map(|read| Some(read.key())),
+                    &mut locations,
+                );
+            }
+            let (key, part) = (read.key(), read.part());
+            let at = locations
+                .get(index % PREFETCH_BATCH)
+                .copied()
+                .flatten()
+                .unwrap_or_else(|| KeyLocation::of(key));
+            let found = self.get_or_defer_at(at, key, part);
+            if let Lookup::Hit(entry) = &found {
+                bytes += entry.unshared_bytes();
+                if bytes > bytes_max && index > 0 {
+                    return;
                 }
             }
+            work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
+            if !on_result(read, found, Position { slot: at.slot, hash: at.hash })
+                || work_bytes > READ_WORK_BYTES_MAX
+            {
+                return;
+            }
         }
-        found
     }
 
     /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if they are too few

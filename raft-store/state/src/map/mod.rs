@@ -66,7 +66,7 @@ mod watch;
 pub(crate) use apply::Change;
 pub(crate) use bulk_load::SlotsBuilder;
 pub use byte_range::IndexRange;
-pub use deferred_read::{DeferredRead, ViewHandle};
+pub use deferred_read::{DeferredRead, KeyRead, ViewHandle};
 pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use fill_lease::revoke_fill_lease;

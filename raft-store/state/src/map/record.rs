@@ -183,7 +183,6 @@ impl<'a> Record<'a> {
         })
     }
 
-    #[inline]
     pub(crate) fn from_validated(bytes: &'a [u8]) -> Self {
         Self::read(bytes).expect("records are validated before they are stored in a page")
     }
@@ -309,6 +308,7 @@ impl LargeValue {
 /// Decodes the varint at the start of eight bytes, and returns it with its length. Returns `None` if it is
 /// longer or not in shortest form. The 7-bit groups are compacted pairwise without branching on the length,
 /// which the CPU could not predict.
+#[inline]
 fn varint_in(word: u64) -> Option<(u64, usize)> {
     let ends = !word & 0x8080_8080_8080_8080;
     let bits_behind = 63_u32.checked_sub(ends.trailing_zeros())?;

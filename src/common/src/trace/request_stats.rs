@@ -148,6 +148,7 @@ tokio::task_local! {
     static REQUEST: Box<RefCell<RequestContext>>;
 }
 
+#[inline(always)]
 fn with_request<T>(use_request: impl FnOnce(&mut RequestContext) -> T) -> Option<T> {
     REQUEST.try_with(|request| use_request(&mut request.borrow_mut())).ok()
 }

@@ -262,7 +262,7 @@ impl Reads {
         deadline: Instant,
     ) -> Result<(), ReadIndexError> {
         let is_lease = proof == LeadershipProof::Lease;
-        if self.is_only_member() || is_lease && self.can_read_by_lease() {
+        if self.needs_no_round(proof) {
             tracing::debug!(target: TARGET, lease = is_lease, "no round");
             return Ok(());
         }
@@ -287,6 +287,11 @@ impl Reads {
         });
         tracing::debug!(target: TARGET, index, lease = is_lease, "round");
         Ok(())
+    }
+
+    /// Returns whether this replica leads, and its map contains every write acknowledged before the call.
+    fn needs_no_round(&self, proof: LeadershipProof) -> bool {
+        proof == LeadershipProof::Lease && self.can_read_by_lease() || self.is_only_member()
     }
 
     /// Returns whether this leader is a quorum alone, and has applied every acknowledged write. The metrics may be

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
-use quorate_state::map::{KeyPage, Lookup, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart};
+use quorate_state::map::{Entry, KeyPage, KeyRead, Lookup, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart};
 use tokio::time::Instant;
 
 use super::{LeadershipProof, ReadIndexError, Reads};
@@ -115,6 +115,40 @@ impl Reads {
         Box::pin(self.within(deadline, self.read_when_ready(query, now_ms))).await
     }
 
+    /// Executes reads of keys without waiting, and converts each entry with `to_result`, which also gets the map and the
+    /// time. Returns the results of the leading reads: none if [`Self::read`] would have to wait. Without a `proof`, the reads may
+    /// be stale.
+    #[inline]
+    pub fn read_at_once<R: KeyRead, T>(
+        &self,
+        reads: &[R],
+        proof: Option<LeadershipProof>,
+        to_result: impl Fn(&R, Option<Entry>, &TtlMap, u64) -> T,
+    ) -> Vec<T> {
+        if proof.is_some_and(|proof| !self.needs_no_round(proof)) {
+            return Vec::new();
+        }
+        let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
+        let map = self.leadership.map.read();
+        if proof.is_some()
+            && (map.txns().has_locked_keys()
+                || keys_due_since(&map, reads.iter().map(R::key), now_ms).is_some())
+        {
+            return Vec::new();
+        }
+        let (mut results, time_ms) = (Vec::with_capacity(reads.len()), map.time_ms().max(now_ms));
+        self.look_up(&map, reads, |read, found| {
+            let entry = match found {
+                Lookup::Hit(entry) => Some(entry),
+                Lookup::Miss => None,
+                Lookup::NotOwner => return false,
+            };
+            results.push(to_result(read, entry, &map, time_ms));
+            true
+        });
+        results
+    }
+
     async fn read_when_ready(
         &self,
         query: &GroupQuery<impl Borrow<Key>>,
@@ -166,7 +200,6 @@ impl Reads {
     }
 
     /// Executes a query, unless its result depends on a deadline that has passed at `now_ms` and has yet to take effect.
-    /// Every query that is not stale passes through here.
     fn read_unless_due(
         &self,
         map: &TtlMap,
@@ -191,15 +224,19 @@ impl Reads {
     }
 
     fn execute_query(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
-        let lookups = match query {
-            GroupQuery::Keys(keys) => keys.len(),
-            // Change feed queries are not counted as load: the node itself issues them continuously.
-            GroupQuery::Changes(_) => 0,
-            _ => 1,
-        };
-        self.lookups.fetch_add(lookups as u64, Ordering::Relaxed);
+        // Change feed queries are not counted as load: the node itself issues them continuously.
+        if !matches!(query, GroupQuery::Keys(_) | GroupQuery::Changes(_)) {
+            self.lookups.fetch_add(1, Ordering::Relaxed);
+        }
         let output = match query {
-            GroupQuery::Keys(keys) => Some(QueryOutput::Keys(self.look_up(map, keys))),
+            GroupQuery::Keys(keys) => {
+                let mut all = Vec::with_capacity(keys.len());
+                self.look_up(map, keys, |_, found| {
+                    all.push(found);
+                    true
+                });
+                Some(QueryOutput::Keys(all))
+            }
             GroupQuery::Page(walk) => map.view().scan(walk).map(QueryOutput::Page),
             GroupQuery::Count(slots) => map.view().count(slots).map(QueryOutput::Count),
             GroupQuery::Compare(keys) => {
@@ -221,21 +258,23 @@ impl Reads {
     }
 
     /// Reads keys, and records the hits in the key statistics and, for eviction, in the access frequencies.
-    fn look_up(&self, map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> {
-        let reads = self.read_recorder();
-        let stats = &self.leadership.applied.key_stats;
+    #[inline]
+    fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&R, Lookup) -> bool) {
+        self.lookups.fetch_add(reads.len() as u64, Ordering::Relaxed);
+        let (recorder, stats) = (self.read_recorder(), &self.leadership.applied.key_stats);
         let now_s = stats.now_s();
-        let found = map.get_many(keys, READ_RESPONSE_BYTES_MAX, |index, position| {
-            let (key, part) = &keys[index];
-            reads.record(key.borrow().namespace(), position, map.version());
-            // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
-            if !matches!(part, ValuePart::Metadata) {
-                stats.record_read(position, now_s);
+        map.get_many(reads, READ_RESPONSE_BYTES_MAX, |read, found, position| {
+            if let Lookup::Hit(_) = found {
+                recorder.record(read.key().namespace(), position, map.version());
+                // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
+                if !matches!(read.part(), ValuePart::Metadata) {
+                    stats.record_read(position, now_s);
+                }
             }
+            #[cfg(feature = "mutants")]
+            let found = crate::mutants::by_own_clock(found);
+            on_result(read, found)
         });
-        #[cfg(feature = "mutants")]
-        let found = found.into_iter().map(crate::mutants::by_own_clock).collect();
-        found
     }
 
     fn read_recorder(&self) -> ReadRecorder {
@@ -294,14 +333,19 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
 
 /// Returns the earliest deadline that has passed at `now_ms`, and that a log entry must apply before a query is executed.
 fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
-    // This saves all lookups unless something in the group is due.
-    let earliest_ms = map.next_deadline().filter(|&deadline| deadline <= now_ms.max(map.time_ms()))?;
-    let since = |key: &Key| map.view().due_since(key.into(), now_ms);
     match query {
-        GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Count(_) => (map.time_ms() < now_ms).then_some(earliest_ms),
+        GroupQuery::Keys(keys) => keys_due_since(map, keys.iter().map(KeyRead::key), now_ms),
+        GroupQuery::Compare(keys) => keys_due_since(map, keys.iter().map(|(key, _)| key.borrow()), now_ms),
+        GroupQuery::Count(_) => {
+            map.next_deadline().filter(|&deadline| deadline <= now_ms && map.time_ms() < now_ms)
+        }
         // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick applies it.
         GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
+}
+
+fn keys_due_since<'k>(map: &TtlMap, keys: impl Iterator<Item = &'k Key>, now_ms: u64) -> Option<u64> {
+    // This saves all lookups unless something in the group is due.
+    map.next_deadline().filter(|&deadline| deadline <= now_ms.max(map.time_ms()))?;
+    keys.filter_map(|key| map.view().due_since(key.into(), now_ms)).min()
 }

@@ -60,6 +60,7 @@ pub struct OperationMetrics {
 }
 
 impl OperationMetrics {
+    #[inline]
     fn table(&self) -> &ProtocolTable {
         &self.tables.local()[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
     }

@@ -167,7 +167,7 @@ impl Reader {
 }
 
 /// Returns how the leader must confirm its leadership for a read that it executes itself.
-fn proof(consistency: Consistency) -> LeadershipProof {
+pub(super) fn proof(consistency: Consistency) -> LeadershipProof {
     if consistency == Consistency::Lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
 }
 

@@ -12,7 +12,7 @@ use quorate_base::limits::{HEAVY_READ_BYTES, REPLY_BYTES_MAX};
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
-use quorate_group::{GroupQuery, QueryOutput, QueryResult, wire};
+use quorate_group::{GroupQuery, QueryOutput, wire};
 use quorate_state::chunk::Value;
 use quorate_state::collection::Selection;
 use quorate_state::command::Content;
@@ -22,7 +22,7 @@ use super::Views;
 use super::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
-use crate::{Node, Read, ReadOk, rpc};
+use crate::{Node, ReadOk, rpc};
 
 /// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
 /// view.
@@ -178,22 +178,4 @@ impl Views {
 
 fn entry_of(lookup: &Lookup) -> Option<&Entry> {
     if let Lookup::Hit(entry) = lookup { Some(entry) } else { None }
-}
-
-/// Decompresses the large values in the result of `reads`.
-pub(super) async fn decompress_large(reading: &mut QueryResult, reads: &[Read]) {
-    let QueryOutput::Keys(found) = &mut reading.output else { return };
-    for (lookup, read) in found.iter_mut().zip(reads) {
-        if let Lookup::Hit(entry) = lookup
-            && entry.is_slow_to_decompress()
-        {
-            let part = read.part.clone();
-            let mut large = entry.clone();
-            *entry = blocking::compute(move || {
-                large.decompress_part(&part);
-                large
-            })
-            .await;
-        }
-    }
 }

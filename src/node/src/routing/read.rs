@@ -7,19 +7,19 @@ use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::GroupId;
-use quorate_base::key::Key;
-use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
+use quorate_base::{GroupId, blocking};
+use quorate_common::client_memory::{are_evictions_pending, current_client_buffer, wait_for_evictions};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::Content;
-use quorate_state::map::{DeferredRead, Lookup};
+use quorate_state::map::{DeferredRead, Entry, Lookup};
 use tokio::time::Instant;
 
 use super::Reader;
-use super::heavy_read::decompress_large;
+use super::group_read::proof;
 use super::router::{moving, owner_of, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
@@ -48,7 +48,15 @@ impl Reader {
     ) -> Vec<Result<ReadOk>> {
         let mut found = Vec::new();
         if let Some(group) = self.only_group(reads) {
-            found = self.read_keys(group, reads, deadline).await;
+            found = self.read_at_once(group, reads, false);
+            if found.is_empty() {
+                found = self.read_keys(group, reads, deadline).await;
+            } else {
+                tracing::debug!(target: trace::TARGET, group, node = self.router.id, "route");
+                if found.iter().flatten().any(is_compressed) {
+                    Box::pin(decompress(&mut found, reads)).await;
+                }
+            }
         }
         if found.len() == reads.len() {
             return found;
@@ -147,11 +155,13 @@ impl Reader {
     /// Executes reads of one consistency level in one group. Returns the leading results; the other reads must be retried.
     async fn read_keys(&self, group: GroupId, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         wait_for_evictions().await;
-        let read = GroupRead::new(group, reads[0].consistency, query_of(reads));
+        let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
+        let read = GroupRead::new(group, reads[0].consistency, query);
         match &mut self.read_group(read, deadline).await {
             Ok(response) => {
-                decompress_large(&mut response.reading, reads).await;
-                take_results(group, reads, response, deadline)
+                let mut found = take_results(group, reads, response, deadline);
+                decompress(&mut found, reads).await;
+                found
             }
             Err(error) if should_reroute(error, deadline) => Vec::new(),
             // Only the first value of a response can be too large. A later one is left out instead.
@@ -160,30 +170,77 @@ impl Reader {
         }
     }
 
+    /// Returns the results of the leading reads that this node's replica can serve without waiting: under a lease, as the
+    /// only member of its group, or if they `may_be_stale`. The values may still be compressed.
+    #[inline]
+    fn read_at_once(&self, group: GroupId, reads: &[Read], may_be_stale: bool) -> Vec<Result<ReadOk>> {
+        let consistency = reads[0].consistency;
+        let is_ready = may_be_stale
+            || consistency != Consistency::Local
+                && self.router.check_log(group).is_ok()
+                && !are_evictions_pending();
+        let Some(replica) = self.router.storage.replicas.get(group).filter(|_| is_ready) else {
+            return Vec::new();
+        };
+        trace::record(|stats| stats.group = Some(group));
+        replica.reads().read_at_once(
+            reads,
+            (!may_be_stale).then(|| proof(consistency)),
+            |_, entry, map, time_ms| {
+                let (version, last_cross_group_commit) = (map.version(), map.txns().last_commit());
+                Ok(ReadOk {
+                    group,
+                    entry,
+                    version,
+                    last_cross_group_commit,
+                    time_ms,
+                    consistency,
+                    staleness_ms: None,
+                })
+            },
+        )
+    }
+
     /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys, and the
     /// values are small.
-    pub(crate) fn read_own_replicas(&self, reads: &[Read], deadline: Instant) -> Option<Vec<Result<ReadOk>>> {
+    pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
         let (mut found, mut bytes) = (Vec::with_capacity(reads.len()), 0);
         for read in reads.chunks(1) {
             let group = self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
-            let reading = self.router.storage.replicas.get(group)?.reads().read_stale(&query_of(read));
-            if let QueryOutput::Keys(lookups) = &reading.output
-                && let [Lookup::Hit(entry)] = &lookups[..]
-            {
-                bytes += entry.unshared_bytes();
-                if entry.is_slow_to_decompress() {
-                    return None;
-                }
-            }
-            let response = &mut GroupResponse { reading, staleness_ms: None };
-            found.push(Ok(take_results(group, read, response, deadline).pop()?.ok()?));
+            let one = self.read_at_once(group, read, true).pop()?.ok()?;
+            bytes += one.entry.as_ref().map_or(0, Entry::unshared_bytes);
+            found.push(Ok(one));
         }
+        decompress(&mut found, reads).await;
         Some(found)
     }
 }
 
-fn query_of(reads: &[Read]) -> GroupQuery<&Key> {
-    GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect())
+fn is_compressed(found: &ReadOk) -> bool {
+    found.entry.as_ref().is_some_and(|entry| matches!(entry.content, Content::Compressed(_)))
+}
+
+/// Decompresses the values in the results of `reads`, and large ones off the event loop.
+async fn decompress(results: &mut [Result<ReadOk>], reads: &[Read]) {
+    for (result, read) in results.iter_mut().zip(reads) {
+        let Ok(found) = result else { continue };
+        let Some(mut entry) = found.entry.take_if(|entry| matches!(entry.content, Content::Compressed(_)))
+        else {
+            continue;
+        };
+        let part = read.part.clone();
+        let plain = blocking::compute_if(entry.is_slow_to_decompress(), move || {
+            entry.decompress_part(&part);
+            // This reports a corrupt value, which has stayed compressed.
+            entry.decompressed()
+        });
+        match plain.await {
+            Ok(entry) => found.entry = Some(entry),
+            Err(error) => {
+                *result = Err(Error::of_read(ErrorKind::Internal, error.to_string()).group(found.group))
+            }
+        }
+    }
 }
 
 /// Returns the error for a read that cannot be left for another batch.
@@ -202,9 +259,9 @@ fn take_results(
     deadline: Instant,
 ) -> Vec<Result<ReadOk>> {
     let GroupResponse { reading, staleness_ms } = response;
-    let internal = |detail: &str| Error::of_read(ErrorKind::Internal, detail).group(group);
     let QueryOutput::Keys(lookups) = &mut reading.output else {
-        return vec![Err(internal("internal error: unexpected response to a read")); reads.len()];
+        let error = Error::of_read(ErrorKind::Internal, "internal error: unexpected response to a read");
+        return vec![Err(error.group(group)); reads.len()];
     };
     let mut results = Vec::with_capacity(lookups.len());
     for (read, lookup) in reads.iter().zip(lookups) {
@@ -216,15 +273,6 @@ fn take_results(
             continue;
         }
         let entry = match replace(lookup, Lookup::Miss) {
-            Lookup::Hit(entry) if matches!(entry.content, Content::Compressed(_)) => {
-                match entry.decompressed() {
-                    Ok(plain) => Some(plain),
-                    Err(error) => {
-                        results.push(Err(internal(&error.to_string())));
-                        continue;
-                    }
-                }
-            }
             Lookup::Hit(entry) => Some(entry),
             Lookup::Miss => None,
             Lookup::NotOwner => {

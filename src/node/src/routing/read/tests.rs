@@ -1,6 +1,6 @@
 //! Tests for read results and retries.
 
-use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_group::QueryResult;
 use quorate_state::map::ValuePart;
 
