@@ -42,10 +42,10 @@ pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_base::limits::BATCH_BYTES_T
 pub const RESP_POOLED_BUFFERS_MAX: usize = 128;
 /// Largest unused buffer that a thread keeps, in bytes.
 pub const RESP_POOLED_BUFFER_BYTES_MAX: usize = 32 << 10;
-/// Maximum number of unused argument lists that a thread keeps, for its connections to share.
-pub const RESP_POOLED_FRAMES_MAX: usize = 1024;
-/// Largest capacity, in arguments, of an unused argument list that a thread keeps.
-pub const RESP_POOLED_ARGUMENTS_MAX: usize = 16;
+/// The initial capacity of a connection's buffer, in bytes.
+pub const RESP_NEW_BUFFER_BYTES: usize = 1 << 10;
+/// Planning a command with more arguments than this may take long enough to check the time slice.
+pub const RESP_FEW_ARGUMENTS_MAX: usize = 16;
 /// Maximum number of bytes that a client may still send after the last reply on its connection. They are
 /// discarded.
 pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;

@@ -20,14 +20,18 @@ pub(crate) fn read_reply(
     results: &mut [Result<ReadOk>],
     builder: ReadReplyBuilder,
 ) -> Value {
-    let mut found = Few::with_capacity(results.len());
-    for result in results {
-        match result {
-            Ok(ok) => found.push(ReadResult { entry: ok.entry.take(), time_ms: ok.time_ms }),
-            Err(error) => return errors::to_reply(error),
+    if let Some(Err(error)) = results.iter().find(|result| result.is_err()) {
+        return errors::to_reply(error);
+    }
+    let take = |ok: &mut ReadOk| ReadResult { entry: ok.entry.take(), time_ms: ok.time_ms };
+    match results {
+        [Ok(only)] => builder.build(context, Few::from([take(only)])),
+        _ => {
+            let mut found = Few::with_capacity(results.len());
+            found.extend(results.iter_mut().flatten().map(take));
+            builder.build(context, found)
         }
     }
-    builder.build(context, found)
 }
 
 /// Builds the reply to a write from its per-command results. If one failed and any may have been applied, the

@@ -42,7 +42,12 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Status(text), _) => line(out, b'+', text.as_bytes()),
         (Value::Error(text), _) => line(out, b'-', text.as_bytes()),
         (Value::Int(number), _) => header(out, b':', *number),
-        (Value::Bulk(bytes), _) => bulk(out, bytes),
+        (Value::Bulk(bytes), _) => {
+            // Unlike `put_slice`, this is inlined.
+            bulk_length(out, bytes.len());
+            out.extend_from_slice(bytes);
+            out.extend_from_slice(b"\r\n");
+        }
         (Value::Null, RespVersion::Resp2) => out.put_slice(b"$-1\r\n"),
         (Value::NullArray, RespVersion::Resp2) => out.put_slice(b"*-1\r\n"),
         (Value::Null | Value::NullArray, RespVersion::Resp3) => out.put_slice(b"_\r\n"),

@@ -1,59 +1,42 @@
-//! The memory of connection buffers. Idle connections return their buffers and frames to a per-thread pool, and
-//! take from it when input arrives, because allocations above a kilobyte are slow. Oversized buffers shrink.
+//! The memory of connection buffers. Idle connections return their buffers to a per-thread pool, and take from it when
+//! input arrives, because allocations above a kilobyte are slow. Oversized buffers shrink.
 
 use std::cell::RefCell;
 
 use bytes::BytesMut;
-use quorate_commands::protocol::parse::Frame;
 use quorate_common::client_memory::MemoryCharge;
 
-use crate::limits::{
-    RESP_POOLED_ARGUMENTS_MAX, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX, RESP_POOLED_FRAMES_MAX,
-};
+use crate::limits::{RESP_NEW_BUFFER_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX};
 
 /// A buffer is copied into a smaller allocation when its data has fallen to its peak size divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 
 thread_local! {
     static BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
-    static FRAMES: RefCell<Vec<Frame>> = const { RefCell::new(Vec::new()) };
 }
 
+#[inline]
 pub(super) fn acquire(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
-        *buffer = BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default();
+        *buffer = BUFFERS
+            .with_borrow_mut(Vec::pop)
+            .unwrap_or_else(|| BytesMut::with_capacity(RESP_NEW_BUFFER_BYTES));
     }
 }
 
-/// Returns an empty buffer to the pool, unless arguments still reference its allocation.
-pub(super) fn release(buffer: &mut BytesMut) {
-    let mut buffer = std::mem::take(buffer);
-    // `capacity` excludes bytes split off the front. Requesting more than that reclaims them.
-    let reclaimed = buffer.try_reclaim(buffer.capacity() + 1);
-    if reclaimed && buffer.capacity() <= RESP_POOLED_BUFFER_BYTES_MAX {
-        push_bounded(&BUFFERS, RESP_POOLED_BUFFERS_MAX, buffer);
+/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size.
+#[inline]
+pub(super) fn release(buffer: &mut BytesMut, charge: &mut MemoryCharge) {
+    let buffer = std::mem::take(buffer);
+    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs out.
+    if buffer.capacity() > 0 && buffer.capacity().max(charge.bytes()) <= RESP_POOLED_BUFFER_BYTES_MAX {
+        BUFFERS.with_borrow_mut(|pool| {
+            if pool.len() < RESP_POOLED_BUFFERS_MAX {
+                pool.push(buffer);
+            }
+        });
     }
-}
-
-pub(super) fn acquire_frame() -> Frame {
-    FRAMES.with_borrow_mut(Vec::pop).unwrap_or_default()
-}
-
-pub(super) fn release_frames(frames: impl IntoIterator<Item = Frame>) {
-    for mut frame in frames {
-        frame.clear();
-        if (1..=RESP_POOLED_ARGUMENTS_MAX).contains(&frame.capacity()) {
-            push_bounded(&FRAMES, RESP_POOLED_FRAMES_MAX, frame);
-        }
-    }
-}
-
-fn push_bounded<T>(pool: &'static std::thread::LocalKey<RefCell<Vec<T>>>, max: usize, item: T) {
-    pool.with_borrow_mut(|pool| {
-        if pool.len() < max {
-            pool.push(item);
-        }
-    });
+    charge.set(0);
 }
 
 /// Reallocates a buffer that grew beyond `retained_bytes_max` and is now mostly consumed. Otherwise one
@@ -67,38 +50,35 @@ pub(super) fn shrink(buffer: &mut BytesMut, charge: &mut MemoryCharge, retained_
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use quorate_common::client_memory::ClientMemory;
+
     use super::*;
+
+    /// Releases a buffer of `bytes` that is consumed but for one, and returns it with the next one from the pool.
+    fn recycled(bytes: usize) -> (BytesMut, BytesMut) {
+        let mut charge = Arc::<ClientMemory>::default().open_account().buffer();
+        let mut buffer = BytesMut::from(&vec![b'x'; bytes][..]);
+        charge.set(bytes);
+        let consumed = buffer.split_to(bytes - 1);
+        buffer.clear();
+        release(&mut buffer, &mut charge);
+        assert_eq!((buffer.capacity(), charge.bytes()), (0, 0));
+        acquire(&mut buffer);
+        (consumed, buffer)
+    }
 
     #[test]
     fn only_unshared_buffers_are_reused_at_full_capacity() {
-        let mut buffer = BytesMut::from(&[b'x'; 3000][..]);
-        let argument = buffer.split_to(2000).freeze();
-        buffer.clear();
-        release(&mut buffer);
-        acquire(&mut buffer);
-        assert_eq!(buffer.capacity(), 0, "an argument still references the allocation");
-        assert_eq!(argument, [b'x'; 2000][..]);
-
-        let mut buffer = BytesMut::from(&[b'x'; 3000][..]);
-        drop(buffer.split_to(2999).freeze());
-        buffer.clear();
-        release(&mut buffer);
-        assert_eq!(buffer.capacity(), 0);
-        acquire(&mut buffer);
-        assert!(buffer.is_empty() && buffer.capacity() >= 3000, "{}", buffer.capacity());
+        let (argument, mut buffer) = recycled(3000);
+        assert!(!buffer.try_reclaim(3000), "an argument still references the allocation");
+        drop(argument);
+        assert!(buffer.try_reclaim(3000) && buffer.is_empty());
     }
 
     #[test]
     fn large_buffers_are_not_pooled() {
-        let mut buffer = BytesMut::zeroed(RESP_POOLED_BUFFER_BYTES_MAX + 1);
-        drop(buffer.split_to(9).freeze());
-        buffer.clear();
-        release(&mut buffer);
-        acquire(&mut buffer);
-        assert_eq!(buffer.capacity(), 0);
-        release_frames(vec![Frame::with_capacity(RESP_POOLED_ARGUMENTS_MAX + 1), Frame::new()]);
-        assert_eq!(acquire_frame().capacity(), 0);
-        release_frames(vec![Frame::with_capacity(3)]);
-        assert_eq!(acquire_frame().capacity(), 3);
+        assert_eq!(recycled(2 * RESP_POOLED_BUFFER_BYTES_MAX).1.capacity(), RESP_NEW_BUFFER_BYTES);
     }
 }

@@ -187,7 +187,7 @@ impl Connection {
                 Ok(_) => {}
                 Err(reason) => return reason,
             }
-            self.charge_arguments(&[]);
+            self.charge_arguments(0, 0);
             self.release_buffers();
             if let Err(reason) = self.wait(signals.as_mut()).await {
                 return reason;
@@ -202,11 +202,10 @@ impl Connection {
         signals: Pin<&mut impl Future<Output = Signal>>,
     ) -> Result<bool, CloseReason> {
         self.input_charge.grow_to(self.input.len());
-        let (frames, protocol_error) = self.next_batch();
-        self.charge_arguments(&frames);
+        let mut frames = Few::new();
+        let protocol_error = self.next_batch(&mut frames).err();
         let has_commands = !frames.is_empty() || protocol_error.is_some();
         self.execute(&frames, signals).await?;
-        buffers::release_frames(frames);
         match protocol_error {
             Some(error) if error.ends_connection() => return Err(CloseReason::Malformed(error)),
             Some(error) => self.reject(error),
@@ -215,42 +214,39 @@ impl Connection {
         Ok(has_commands)
     }
 
-    fn next_batch(&mut self) -> (Few<Frame>, Option<ProtocolError>) {
-        let mut frames = Few::new();
-        let mut bytes = 0;
-        if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
-            return (frames, None);
-        }
-        let commands_max = self.apply_limits();
-        while frames.len() < commands_max && bytes < RESP_BATCH_BYTES_MAX {
-            match self.parser.next_in(&mut self.input, buffers::acquire_frame).and_then(reject_http) {
+    /// Parses the next batch of commands into `frames`. After an error, it has those that are still executed.
+    fn next_batch(&mut self, frames: &mut Few<Frame>) -> Result<(), ProtocolError> {
+        let (mut count, mut bytes, mut result) = (0, 0, Ok(()));
+        let commands_max = if self.output.len() < RESP_OUTPUT_BYTES_MAX { self.apply_limits() } else { 0 };
+        while frames.len() < commands_max && bytes < RESP_BATCH_BYTES_MAX && !self.input.is_empty() {
+            match self.parser.next(&mut self.input) {
+                Ok(Some(frame)) if is_http(&frame) => result = Err(ProtocolError::Foreign),
                 Ok(Some(frame)) => {
+                    count += frame.len();
                     bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
                     frames.push(frame);
-                    if self.input.is_empty() {
-                        break;
-                    }
+                    continue;
                 }
-                Ok(None) => break,
-                // The client speaks another protocol, so discard the commands parsed so far as well.
-                Err(error @ ProtocolError::Foreign) => return (Few::new(), Some(error)),
-                Err(error) => return (frames, Some(error)),
+                Ok(None) => {}
+                Err(error) => result = Err(error),
             }
+            break;
         }
-        (frames, None)
+        // The client speaks another protocol, so discard the commands parsed so far as well.
+        if result == Err(ProtocolError::Foreign) {
+            frames.clear();
+        }
+        self.charge_arguments(count, bytes);
+        result
     }
 
-    /// Accounts for the memory of a batch's commands and of the incomplete command after them.
-    fn charge_arguments(&mut self, frames: &[Frame]) {
-        let (mut count, mut bytes) = self.parser.stored_arguments();
-        let mut batch_bytes = 0;
-        for frame in frames {
-            count += frame.len();
-            batch_bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
-        }
+    /// Accounts for the `count` arguments of a batch, which have `bytes`, and for the incomplete command after them.
+    #[inline]
+    fn charge_arguments(&mut self, count: usize, bytes: usize) {
+        let (stored, stored_bytes) = self.parser.stored_arguments();
         // Commands that arrived in one piece are still in the allocation of `input`.
-        bytes += batch_bytes.saturating_sub(self.input_charge.bytes());
-        self.arguments_charge.set(bytes + count * ARGUMENT_BYTES);
+        let bytes = stored_bytes + bytes.saturating_sub(self.input_charge.bytes());
+        self.arguments_charge.set(bytes + (stored + count) * ARGUMENT_BYTES);
     }
 
     fn reject(&mut self, error: ProtocolError) {
@@ -634,8 +630,7 @@ impl Connection {
         let input = (&mut self.input, &mut self.input_charge);
         for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
             if buffer.is_empty() {
-                buffers::release(buffer);
-                charge.set(0);
+                buffers::release(buffer, charge);
             } else {
                 buffers::shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
             }
@@ -709,15 +704,12 @@ fn unblock_at_shutdown(blocked: &mut BlockedCommand) -> Result<(), CloseReason> 
     Ok(())
 }
 
-/// Rejects the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP request,
+/// Recognises the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP request,
 /// `Host:` precedes anything that a web page controls.
-fn reject_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
-    match frame.as_ref().and_then(|frame| frame.first()) {
-        Some(name) if name.eq_ignore_ascii_case(b"host:") || name.eq_ignore_ascii_case(b"post") => {
-            Err(ProtocolError::Foreign)
-        }
-        _ => Ok(frame),
-    }
+fn is_http(frame: &Frame) -> bool {
+    frame
+        .first()
+        .is_some_and(|name| name.eq_ignore_ascii_case(b"host:") || name.eq_ignore_ascii_case(b"post"))
 }
 
 /// The event that ended a connection's wait.

@@ -27,6 +27,12 @@ async fn start_listener() -> (Resp, std::net::SocketAddr, oneshot::Sender<()>) {
     (resp, addr, stop)
 }
 
+fn next_batch(connection: &mut Connection) -> Few<Frame> {
+    let mut frames = Few::new();
+    connection.next_batch(&mut frames).unwrap();
+    frames
+}
+
 /// The paused clock advances whenever all tasks are idle, that is, when both ends wait for each other.
 #[tokio::test(start_paused = true)]
 async fn client_that_reads_no_replies_is_disconnected() {
@@ -72,7 +78,7 @@ async fn commands_after_rejected_multi_are_not_executed() {
         let (mut connection, mut client) = connection().await;
         client.write_all(format!("{first}\r\nSET key value\r\n").as_bytes()).await.unwrap();
         assert!(connection.wait(pin!(pending())).await.is_ok());
-        let (frames, _) = connection.next_batch();
+        let frames = next_batch(&mut connection);
         assert!(
             connection.execute(&frames, pin!(pending())).await.is_err(),
             "{first} keeps the connection open"
@@ -141,7 +147,7 @@ async fn argument_buffer_grows_only_as_data_arrives() {
     let half = [&b"*2\r\n$3\r\nGET\r\n$1000000\r\n"[..], &[b'x'; 3 * RESP_READ_BYTES]].concat();
     client.write_all(&half).await.unwrap();
     for _ in 0..half.len() {
-        assert_eq!(connection.next_batch(), (Few::new(), None));
+        assert!(next_batch(&mut connection).is_empty());
         if connection.input.len() >= 3 * RESP_READ_BYTES {
             break;
         }
@@ -164,7 +170,7 @@ async fn pipelined_commands_form_one_batch() {
     assert!(COUNT * set.len() > 2 * RESP_READ_BYTES);
     client.write_all(&set.repeat(COUNT)).await.unwrap();
     assert!(connection.wait(pin!(pending())).await.is_ok());
-    assert_eq!(connection.next_batch().0.len(), COUNT);
+    assert_eq!(next_batch(&mut connection).len(), COUNT);
 }
 
 #[tokio::test]
@@ -181,7 +187,7 @@ async fn long_pipeline_yields_to_other_tasks() {
     };
     let pipeline = async {
         while !connection.input.is_empty() {
-            let (frames, _) = connection.next_batch();
+            let frames = next_batch(&mut connection);
             assert!(connection.execute(&frames, pin!(pending())).await.is_ok());
         }
     };
@@ -199,7 +205,7 @@ async fn an_idle_connection_holds_no_buffers() {
     client.write_all(&b"PING\r\n".repeat(1000)).await.unwrap();
     let mut served = 0;
     while served < 1000 {
-        let (frames, _) = connection.next_batch();
+        let frames = next_batch(&mut connection);
         served += frames.len();
         assert!(connection.execute(&frames, pin!(pending())).await.is_ok());
         if served < 1000 && frames.is_empty() {

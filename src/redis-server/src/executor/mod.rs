@@ -15,8 +15,6 @@ mod tracking_invalidations;
 mod unbatched;
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -42,7 +40,7 @@ use quorate_state::map::ValuePart;
 use quorate_util::clock;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
-use tracing::Span;
+use tracing::{Instrument as _, Span};
 
 use self::prepare::{Alone, Next};
 use self::run::{CommandRun, Step};
@@ -50,7 +48,7 @@ use self::send_reply::is_large;
 use self::slow_request::RunStart;
 use crate::large_reply::BuildCost;
 use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX, RESP_YIELD_CHECK_BYTES,
+    RESP_BATCH_COMMANDS_MAX, RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES,
 };
 use crate::reply::{read_reply, write_reply};
 use crate::server::{Call, ServerCommand};
@@ -95,13 +93,9 @@ pub(crate) async fn execute_run(
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let mut executor =
         Executor { shared, node, context, caller, session, started_ns, deadline, uncached: None };
-    let next = {
-        let mut work = pin!(executor.advance(frames, at, out));
-        poll_fn(|cx| {
-            let _entered = span.as_ref().map(Span::enter);
-            work.as_mut().poll(cx)
-        })
-        .await
+    let next = match span {
+        Some(span) => Box::pin(executor.advance(frames, at, out).instrument(span)).await,
+        None => executor.advance(frames, at, out).await,
     };
     executor.invalidate_uncached(out);
     session.decoded_charge.set(0);
@@ -202,7 +196,7 @@ impl Executor<'_> {
         let mut time_slice = YieldBudget::default();
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
-            if frame.len() > RESP_POOLED_ARGUMENTS_MAX
+            if frame.len() > RESP_FEW_ARGUMENTS_MAX
                 || entry.is_some_and(|entry| entry.spec.has(Property::SlowToPlan))
             {
                 time_slice.yield_if_exhausted().await;
@@ -255,7 +249,8 @@ impl Executor<'_> {
     async fn finish(&mut self, run: &mut CommandRun, out: &mut BytesMut) -> usize {
         let has_writes = !run.writes.is_empty();
         let (mut found, mut written) = (Vec::new(), Vec::new());
-        let is_snapshot = run.reads.len() > 1 && run.first_command_reads() == run.reads.len();
+        let first = run.first_command_reads();
+        let is_snapshot = first > 1 && first == run.reads.len();
         if has_writes {
             let Completed { results, stop } = self.write(run).await;
             if let Some(stop) = stop {
@@ -264,9 +259,12 @@ impl Executor<'_> {
                 self.resume_after(if stop == Stop::OutOfSpace { 0 } else { resumed });
             }
             written = results;
+        } else if is_snapshot {
+            found = self.node.read_consistent(&run.reads, self.deadline).await;
         } else if !run.reads.is_empty() {
-            found = self.read_keys(&run.reads, run.first_command_reads()).await;
+            found = self.node.read_pipeline(&run.reads, first, self.deadline).await.results;
         }
+        self.complete_reads(&run.reads, &mut found);
         let (mut next_read, mut written) = (0, written.into_iter());
         // Covers the reads whose size cannot be estimated.
         let watches_reads = has_writes || self.session.has_large_reads;
@@ -294,8 +292,9 @@ impl Executor<'_> {
                     let own = next_read..next_read + count;
                     next_read = own.end;
                     // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
-                    let Some(results) =
-                        found.get_mut(own.clone()).filter(|results| is_snapshot || !may_be_torn(results))
+                    let Some(results) = found
+                        .get_mut(own.clone())
+                        .filter(|results| is_snapshot || count == 1 || !may_be_torn(results))
                     else {
                         self.resume_after(completed);
                         return completed;
@@ -348,22 +347,16 @@ impl Executor<'_> {
         self.session.rewind_transaction();
     }
 
-    /// Executes the reads of a run, of which the first command has `first`. If those are all, they form a snapshot.
-    async fn read_keys(&mut self, reads: &[Read], first: usize) -> Vec<Result<ReadOk>> {
-        let mut found = if first > 1 && first == reads.len() {
-            self.node.read_consistent(reads, self.deadline).await
-        } else {
-            self.node.read_pipeline(reads, first, self.deadline).await.results
-        };
-        self.complete_uncached(reads, &mut found);
+    /// Completes the results of reads with the values of a loader, and tracks their versions.
+    fn complete_reads(&mut self, reads: &[Read], found: &mut [Result<ReadOk>]) {
+        self.complete_uncached(reads, found);
         if let Some(tracking) = &mut self.session.tracking {
-            for (read, found) in reads.iter().zip(&found) {
+            for (read, found) in reads.iter().zip(found) {
                 if let Ok(found) = found {
                     tracking.record_version(read.key.user_key(), found.version);
                 }
             }
         }
-        found
     }
 
     fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {

@@ -1,5 +1,7 @@
 //! Validates a command, and adds it to the run or queues it for `EXEC`.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_commands::commands::spec::{DataCommand, Permission, Property};
@@ -219,7 +221,7 @@ impl Executor<'_> {
             return Ok(Next::Alone(Alone::Overlay(command)));
         }
         // A plan is large, so it stays where the planner has put it.
-        let planned = command.plan(&self.context, arguments);
+        let mut planned = command.plan(&self.context, arguments);
         let mut route = Route::Shared;
         if let Ok(plan) = &planned {
             databases::check_plan(node, &self.context, plan)?;
@@ -238,14 +240,18 @@ impl Executor<'_> {
                 return Ok(Next::End);
             }
             // Outside the log, keys in several groups need a snapshot of their own.
-            Ok(Plan::Read { mut reads, builder })
+            Ok(Plan::Read { ref mut reads, builder })
                 if route == Route::Shared
                     && (reads.len() == 1
                         || !run.writes.is_empty()
                         || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
             {
                 run.is_read_only |= !run.is_next_loggable;
-                run.push_read(row, reads.drain(..).map(|(key, part)| self.read(key, part)), builder);
+                run.push_read(
+                    row,
+                    reads.iter_mut().map(|(key, part)| self.read(key.clone(), take(part))),
+                    builder,
+                );
             }
             // A miss ends the run, so no write may follow this read.
             Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {

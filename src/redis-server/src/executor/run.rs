@@ -109,10 +109,12 @@ impl CommandRun {
         }
     }
 
+    #[inline]
     pub(super) fn push_step(&mut self, row: Option<usize>, step: Step) {
         add(&mut self.steps, (row, step), self.capacity);
     }
 
+    #[inline(always)]
     pub(super) fn push_read(
         &mut self,
         row: Option<usize>,
@@ -212,6 +214,7 @@ fn may_commit_alone(write: &Command) -> bool {
 }
 
 /// Appends an item. The second one reserves a slot for each command, which is what most commands need.
+#[inline(always)]
 fn add<T>(all: &mut Few<T>, item: T, commands: usize) {
     if all.len() == 1 {
         all.reserve_exact(commands.saturating_sub(1));

@@ -139,7 +139,8 @@ impl Executor<'_> {
 
     async fn read_consistent(&mut self, reads: Few<(Key, ValuePart)>, builder: ReadReplyBuilder) -> Value {
         let reads: Vec<Read> = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
-        let found = self.read_keys(&reads, reads.len()).await;
+        let mut found = self.node.read_consistent(&reads, self.deadline).await;
+        self.complete_reads(&reads, &mut found);
         self.build_read_reply(found, builder).await
     }
 

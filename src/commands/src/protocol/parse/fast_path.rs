@@ -15,9 +15,10 @@ const NUMBER_MAX: usize = 999_999_999;
 /// The positions of this many arguments need no allocation.
 const INLINE_ARGUMENTS_MAX: usize = 32;
 
-/// Moves the command at the front of `buffer` into a frame that `empty` provides, if it is complete and within the limits.
+/// Moves the command at the front of `buffer` into a frame, if it is complete and within the limits.
 /// The arguments share the buffer, so code that keeps one for longer than its batch of commands must copy it.
-pub(super) fn take(buffer: &mut BytesMut, limits: &Limits, empty: impl FnOnce() -> Frame) -> Option<Frame> {
+#[inline]
+pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
     let (count, mut at) =
         number(buffer, 0, b'*').filter(|(count, _)| (1..=limits.arguments).contains(count))?;
     let (mut ranges, mut bytes) = (SmallVec::<[Range<usize>; INLINE_ARGUMENTS_MAX]>::new(), 0);
@@ -29,10 +30,8 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits, empty: impl FnOnce() 
         }
         ranges.push(start..start + len);
     }
-    let (command, mut arguments) = (buffer.split_to(at).freeze(), empty());
-    arguments.reserve_exact(count);
-    arguments.extend(ranges.iter().map(|range| command.slice(range.clone())));
-    Some(arguments)
+    let command = buffer.split_to(at).freeze();
+    Some(ranges.iter().map(|range| command.slice(range.clone())).collect())
 }
 
 /// Returns the number on the line that begins at `at` with `kind`, and where the next line begins.

@@ -168,16 +168,8 @@ impl Parser {
     /// # Errors
     /// If the request is malformed, the rest of the buffer is unusable. If the command was only too long,
     /// parsing can continue with the next one (see [`ProtocolError::ends_connection`]).
+    #[inline]
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
-        self.next_in(buffer, Frame::new)
-    }
-
-    /// Like [`Self::next`], but calls `empty` for the frame to fill, so that the caller can reuse one.
-    pub fn next_in(
-        &mut self,
-        buffer: &mut BytesMut,
-        empty: impl Fn() -> Frame,
-    ) -> Result<Option<Frame>, ProtocolError> {
         loop {
             let frame = match (&mut self.partial, buffer.first()) {
                 (Some(partial), _) => {
@@ -189,7 +181,7 @@ impl Parser {
                 }
                 (None, None) => None,
                 (None, Some(b'*')) => {
-                    if let Some(frame) = fast_path::take(buffer, &self.limits, &empty) {
+                    if let Some(frame) = fast_path::take(buffer, &self.limits) {
                         self.searched = 0;
                         return Ok(Some(frame));
                     }

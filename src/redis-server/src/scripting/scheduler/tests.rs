@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Weak;
+use std::time::Duration;
 
 use quorate_commands::commands::spec::{KeyPositions, Spec};
 use quorate_commands::plan::Plan;
