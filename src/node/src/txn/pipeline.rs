@@ -11,7 +11,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, task};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::trace;
 use quorate_state::command::{Command, Reply, Txn};
 use quorate_util::outcome::Outcome;
 use tokio::sync::{mpsc, oneshot};
@@ -105,8 +104,7 @@ impl Coordinator {
         deadline: Instant,
     ) -> oneshot::Receiver<Dispatch> {
         let (dispatch, dispatched) = oneshot::channel();
-        // A traced request commits in its own task, which has its trace.
-        let may_wait = left(deadline) >= PIPELINE_COMBINED_TIME_MIN && trace::current_trace().is_none();
+        let may_wait = left(deadline) >= PIPELINE_COMBINED_TIME_MIN;
         let mut queues = self.segments.0.lock();
         let queue = queues.entry(groups).or_insert_with_key(|groups| {
             task::spawn(self.clone().run_rounds(groups.clone()));
