@@ -94,22 +94,6 @@ pub fn put_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     *out = postcard::to_extend(value, std::mem::take(out)).expect("plain data serialises");
 }
 
-/// Encodes a `Bytes` field of a derived type: `#[serde(with = "byte_string")]`. Decoding copies the bytes.
-pub mod byte_string {
-    use bytes::Bytes;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    /// Writes the bytes with a length prefix.
-    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    /// Reads the bytes into an allocation of their own.
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-        <&[u8]>::deserialize(deserializer).map(Bytes::copy_from_slice)
-    }
-}
-
 /// Decodes the output of the `put_…` functions.
 #[derive(Debug, Clone)]
 pub struct Decoder {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::codec::byte_string;
 use crate::limits::KEY_BYTES_MAX;
 use crate::slot::{Slot, slot_of, tag_of};
 
@@ -186,7 +185,7 @@ impl Serialize for Key {
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::from_stored(byte_string::deserialize(deserializer)?).map_err(D::Error::custom)
+        Self::from_stored(Bytes::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

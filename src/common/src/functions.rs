@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_base::codec::byte_string;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +17,6 @@ pub struct Library {
     /// Identifies the code in the script caches of the nodes.
     pub script_id: String,
     /// The code, with its shebang.
-    #[serde(with = "byte_string")]
     pub code: Bytes,
     /// The functions, by their names in lower case.
     pub functions: BTreeMap<String, FunctionInfo>,

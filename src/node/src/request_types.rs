@@ -64,6 +64,17 @@ pub struct ReadOk {
 }
 
 impl ReadOk {
+    /// Returns the result of a read within a transaction, which does not report its group's version.
+    pub(crate) fn of_txn(
+        group: GroupId,
+        entry: Option<Entry>,
+        time_ms: u64,
+        consistency: Consistency,
+    ) -> Self {
+        let version = entry.as_ref().map_or(0, |entry| entry.version);
+        Self { group, entry, version, last_cross_group_commit: 0, time_ms, consistency, staleness_ms: None }
+    }
+
     /// Returns the condition that the key has not changed since this read.
     pub fn unchanged(&self) -> Condition {
         let absent = Condition::AbsentSince(self.version);

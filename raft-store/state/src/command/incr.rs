@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_base::codec::byte_string;
 use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
@@ -67,7 +66,6 @@ pub struct IncrFloat {
     /// The key.
     pub key: Key,
     /// The number to add, as decimal text. It is checked when the command is applied.
-    #[serde(with = "byte_string")]
     pub by: Bytes,
 }
 

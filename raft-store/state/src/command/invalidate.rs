@@ -1,7 +1,6 @@
 //! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
 
 use bytes::Bytes;
-use quorate_base::codec::byte_string;
 use quorate_base::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +11,9 @@ use crate::map::{SlotSet, TtlMap};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Invalidation {
     /// Invalidates the namespace's keys that begin with this prefix.
-    Prefix(NamespaceId, #[serde(with = "byte_string")] Bytes),
+    Prefix(NamespaceId, Bytes),
     /// Invalidates the namespace's keys whose values have this cache tag.
-    Tag(NamespaceId, #[serde(with = "byte_string")] Bytes),
+    Tag(NamespaceId, Bytes),
 }
 
 impl Invalidation {

@@ -177,17 +177,7 @@ impl Requests {
         };
         let of = |(read, reply): (&Read, Reply)| {
             let Reply::Found(found) = reply else { return None };
-            let entry = found.map(|entry| *entry);
-            let (consistency, version) = (read.consistency, entry.as_ref().map_or(0, |entry| entry.version));
-            Some(Ok(ReadOk {
-                group,
-                entry,
-                version,
-                last_cross_group_commit: 0,
-                time_ms,
-                consistency,
-                staleness_ms: None,
-            }))
+            Some(Ok(ReadOk::of_txn(group, found.map(|entry| *entry), time_ms, read.consistency)))
         };
         let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
         found.unwrap_or_else(|| too_large(reads))

@@ -87,7 +87,10 @@ impl Requests {
             if from == to {
                 // After a slot migration, both keys are now in the same group.
                 drop(latches);
-                return self.write_one(Command::MoveElement(moved.clone()), deadline).await;
+                let command = [Command::MoveElement(moved.clone())];
+                return Box::pin(self.write_many(&command, ReplicationMode::Sync, deadline))
+                    .await
+                    .swap_remove(0);
             }
             let take =
                 GroupShare { commands: vec![moved.pop_command()], indexes: vec![0], ..GroupShare::default() };
@@ -130,10 +133,6 @@ impl Requests {
                 Attempt::Moving(group) => self.router.await_move(group, deadline).await?,
             }
         }
-    }
-
-    async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.swap_remove(0)
     }
 
     /// Executes a command optimistically.

@@ -76,15 +76,7 @@ impl Node {
             for (key, reply) in keys.into_iter().zip(prepared.replies) {
                 let Reply::Found(Some(entry)) = reply else { continue };
                 let Ok(entry) = entry.decompressed() else { continue };
-                let found = ReadOk {
-                    group,
-                    version: entry.version,
-                    entry: Some(entry),
-                    last_cross_group_commit: 0,
-                    time_ms: prepared.time_ms,
-                    consistency: Consistency::Linearizable,
-                    staleness_ms: None,
-                };
+                let found = ReadOk::of_txn(group, Some(entry), prepared.time_ms, Consistency::Linearizable);
                 entries.push((key, found));
             }
         }

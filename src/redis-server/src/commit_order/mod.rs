@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::{NodeId, mutant, task};
 use quorate_cluster::ClusterNode;
@@ -18,6 +18,7 @@ use quorate_common::error::Result;
 use quorate_node::{Delegation, Latches, WriteOk};
 use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -35,7 +36,7 @@ const CANCEL: u8 = 1;
 const DELIVER: u8 = 2;
 
 /// A `PUBLISH` or `SPUBLISH` of a transaction.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Message {
     pub(crate) is_shard: bool,
     pub(crate) channel: Bytes,
@@ -87,10 +88,7 @@ pub(crate) async fn write(
 
     let id = random::bits64();
     let mut announcement = request(ANNOUNCE, id);
-    put_u64(&mut announcement, node.id());
-    for key in &keys {
-        put_bytes(&mut announcement, key.as_bytes());
-    }
+    put_value(&mut announcement, &(node.id(), &keys));
     let confirmed = send(node, announcement).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
@@ -146,12 +144,7 @@ pub(crate) async fn publish(
     }
     let Publication { id, nodes, versions } = publication.unwrap_or_default();
     let mut body = request(DELIVER, id);
-    put_value(&mut body, &(nodes, versions));
-    for Message { is_shard, channel, text } in messages {
-        body.push(u8::from(*is_shard));
-        put_bytes(&mut body, channel);
-        put_bytes(&mut body, text);
-    }
+    put_value(&mut body, &(nodes, versions, messages));
     let (mut counts, mut delayed) = (vec![0; messages.len()], Vec::new());
     for (from, response) in send(node, body).await {
         let mut input = Decoder::new(response);
@@ -185,25 +178,12 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
     let mut out = Vec::new();
     match tag {
         ANNOUNCE => {
-            let sender = input.u64()?;
-            let mut keys = Vec::new();
-            while input.remaining() > 0 {
-                // A copy, because a slice would keep the connection's buffer alive.
-                keys.push(Bytes::copy_from_slice(&input.bytes()?));
-            }
+            let (sender, keys) = input.value()?;
             buffer.lock().announce(id, sender, keys, &deliver);
         }
         CANCEL => buffer.lock().cancel(id, &deliver),
         DELIVER => {
-            let (nodes, versions): (Vec<NodeId>, Vec<u64>) = input.value()?;
-            let mut messages = Vec::new();
-            while input.remaining() > 0 {
-                messages.push(Message {
-                    is_shard: input.bool()?,
-                    channel: input.bytes()?,
-                    text: input.bytes()?,
-                });
-            }
+            let (nodes, versions, messages): (Vec<NodeId>, Vec<u64>, Vec<Message>) = input.value()?;
             let (is_delayed, counts) = if versions.is_empty() || mutant!(DeliverOnArrival) {
                 (false, messages.iter().map(deliver).collect())
             } else {

@@ -61,7 +61,7 @@ impl Executor<'_> {
     }
 
     async fn execute_on_overlay(&mut self, command: &'static DataCommand, frame: &Frame) -> Value {
-        Box::pin(script::execute_steps(&mut self.call(&frame[1..]), command, frame)).await
+        Box::pin(script::execute_steps(&mut self.call(&frame[1..]), command)).await
     }
 
     /// Returns the reply to a plan, or `None` if the command blocks.

@@ -116,12 +116,9 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
 }
 
 /// Executes a command that consists of other commands, in the same way as a script.
-pub(crate) async fn execute_steps(
-    call: &mut Call<'_>,
-    command: &'static DataCommand,
-    frame: &Frame,
-) -> Value {
-    run(call, vec![StepWork::Data(command, frame[1..].to_vec())]).await.pop().unwrap_or(Value::Null)
+pub(crate) async fn execute_steps(call: &mut Call<'_>, command: &'static DataCommand) -> Value {
+    let work = vec![StepWork::Data(command, call.arguments.to_vec())];
+    run(call, work).await.pop().unwrap_or(Value::Null)
 }
 
 /// Executes a transaction that contains scripts. Returns one reply per command, or a single reply for the
@@ -168,15 +165,7 @@ pub(crate) async fn transaction(
 fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
     let first_key = steps.iter().find_map(|step| step.keys.first());
     let slot = first_key.filter(|_| call.session.listener_kind == ListenerKind::Cluster).map(Key::slot);
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    ScriptJob {
-        actor: Actor { caller, slot, origin: Origin::of(call) },
-        steps,
-        watched: Vec::new(),
-        is_transaction: false,
-        delegator: None,
-        deadline,
-    }
+    ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps)
 }
 
 async fn script_call(

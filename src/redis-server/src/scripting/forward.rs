@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
 use quorate_commands::lua::{CalledFunction, Script, ScriptCall};
@@ -23,6 +23,7 @@ use quorate_node::{DelegatedProposal, Delegation};
 use quorate_state::command::ProposalTag;
 use quorate_util::clock;
 use quorate_util::outcome::Outcome;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 
 use super::commands::no_script;
@@ -41,16 +42,13 @@ const UNKNOWN_SCRIPT: u8 = 2;
 /// Response tag: the receiver does not know whether its commit succeeded.
 const UNKNOWN_OUTCOME: u8 = 3;
 
-const SCRIPT_STEP: u8 = 0;
-const COMMAND_STEP: u8 = 1;
-
 /// A request to run one client's scripts on another node.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ForwardRequest {
     /// The id of the client's token.
     grant: Option<String>,
     namespace: u16,
-    protocol: RespVersion,
+    is_resp3: bool,
     timeout_ms: u64,
     /// The sender's proposal and its group, unless the steps are read-only.
     proposal: Option<(GroupId, ProposalTag)>,
@@ -58,7 +56,7 @@ struct ForwardRequest {
 }
 
 /// One step of a job. The variant, never the content, decides how the receiver executes it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ForwardedStep {
     Script(ForwardedScript),
     /// A command that consists of other commands: its name and its arguments.
@@ -66,14 +64,14 @@ enum ForwardedStep {
 }
 
 /// A call of a script.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ForwardedScript {
     is_read_only: bool,
     sha: String,
     /// The script's source, sent only if the receiving node did not know its SHA-1.
     text: Option<Bytes>,
-    /// The function to call, if the script is a library.
-    function: Option<CalledFunction>,
+    /// The function to call if the script is a library, and whether it may run when memory is full.
+    function: Option<(String, bool)>,
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
 }
@@ -115,7 +113,7 @@ pub(super) async fn run(
         let request = ForwardRequest {
             grant: grant.clone(),
             namespace: context.namespace,
-            protocol,
+            is_resp3: protocol == RespVersion::Resp3,
             // The leader gives up first, so that its refusal arrives before the deadline makes the outcome unknown.
             timeout_ms: (deadline - KEY_WAIT_MARGIN_MAX).saturating_duration_since(Instant::now()).as_millis()
                 as u64,
@@ -219,7 +217,7 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
                 is_read_only: call.is_read_only,
                 sha: call.script.sha.clone(),
                 text: (with_texts && texts_sent.insert(&call.script.sha)).then(|| call.script.text.clone()),
-                function: call.function.clone(),
+                function: call.function.clone().map(|function| (function.name, function.allows_oom)),
                 keys: call.keys.clone(),
                 arguments: call.arguments.clone(),
             }),
@@ -230,7 +228,7 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
 
 pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
-    let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else {
+    let (Some(node), Ok(request)) = (shared.node(), Decoder::new(message).value::<ForwardRequest>()) else {
         return not_executed();
     };
     let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
@@ -256,6 +254,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
             ForwardedStep::Script(call) => match call.script(&shared) {
                 Ok(script) => {
                     let ForwardedScript { keys, arguments, is_read_only, function, .. } = call;
+                    let function = function.map(|(name, allows_oom)| CalledFunction { name, allows_oom });
                     StepWork::Script(ScriptCall { script, keys, arguments, is_read_only, function })
                 }
                 Err(error) if error == no_script() => return Bytes::from_static(&[UNKNOWN_SCRIPT]),
@@ -266,9 +265,9 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     }
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
-    let protocol = request.protocol;
+    let protocol = if request.is_resp3 { RespVersion::Resp3 } else { RespVersion::Resp2 };
     let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
-    let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, delegator, deadline };
+    let job = ScriptJob { delegator, deadline, ..ScriptJob::new(actor, steps) };
     // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
     match shared.scripts.run(node, Arc::new(job)).await {
         Ok(replies) => {
@@ -309,72 +308,8 @@ impl ForwardedScript {
 impl ForwardRequest {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        put_option(&mut out, self.grant.as_ref(), |out, id| put_bytes(out, id.as_bytes()));
-        put_varint(&mut out, self.namespace.into());
-        out.push(self.protocol.number() as u8);
-        put_u64(&mut out, self.timeout_ms);
-        put_value(&mut out, &self.proposal);
-        let put_arguments = |out: &mut Vec<u8>, arguments: &[Bytes]| {
-            put_varint(out, arguments.len() as u64);
-            arguments.iter().for_each(|argument| put_bytes(out, argument));
-        };
-        put_varint(&mut out, self.steps.len() as u64);
-        for step in &self.steps {
-            match step {
-                ForwardedStep::Script(script) => {
-                    out.extend([SCRIPT_STEP, u8::from(script.is_read_only)]);
-                    put_bytes(&mut out, script.sha.as_bytes());
-                    put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
-                    put_option(&mut out, script.function.as_ref(), |out, function| {
-                        put_bytes(out, function.name.as_bytes());
-                        out.push(u8::from(function.allows_oom));
-                    });
-                    put_arguments(&mut out, &script.keys);
-                    put_arguments(&mut out, &script.arguments);
-                }
-                ForwardedStep::Command(name, arguments) => {
-                    out.push(COMMAND_STEP);
-                    put_bytes(&mut out, name);
-                    put_arguments(&mut out, arguments);
-                }
-            }
-        }
+        put_value(&mut out, self);
         out.into()
-    }
-
-    fn decode(message: Bytes) -> Result<Self, DecodeError> {
-        let mut input = Decoder::new(message);
-        let text = |bytes: Bytes| {
-            String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Invalid("text of a forwarded script"))
-        };
-        let decode_args = |input: &mut Decoder| {
-            let count = input.count()?;
-            (0..count).map(|_| input.bytes()).collect::<Result<Vec<_>, _>>()
-        };
-        let step = |input: &mut Decoder| match input.u8()? {
-            SCRIPT_STEP => Ok(ForwardedStep::Script(ForwardedScript {
-                is_read_only: input.bool()?,
-                sha: text(input.bytes()?)?,
-                text: input.option(Decoder::bytes)?,
-                function: input.option(|input| {
-                    Ok(CalledFunction { name: text(input.bytes()?)?, allows_oom: input.bool()? })
-                })?,
-                keys: decode_args(input)?,
-                arguments: decode_args(input)?,
-            })),
-            COMMAND_STEP => Ok(ForwardedStep::Command(input.bytes()?, decode_args(input)?)),
-            other => Err(DecodeError::Unknown { what: "script step", value: other.into() }),
-        };
-        let request = Self {
-            grant: input.option(Decoder::bytes)?.map(text).transpose()?,
-            namespace: input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?,
-            protocol: if input.u8()? == 3 { RespVersion::Resp3 } else { RespVersion::Resp2 },
-            timeout_ms: input.u64()?,
-            proposal: input.value()?,
-            steps: (0..input.count()?).map(|_| step(&mut input)).collect::<Result<_, _>>()?,
-        };
-        input.finish()?;
-        Ok(request)
     }
 }
 
@@ -391,21 +326,22 @@ mod tests {
             let script = ForwardedScript {
                 is_read_only: true,
                 sha: "ab".to_owned(),
-                function: text.is_some().then(|| CalledFunction { name: "f".to_owned(), allows_oom: true }),
+                function: text.is_some().then(|| ("f".to_owned(), true)),
                 text,
                 keys: vec![bytes("k"), bytes("")],
                 arguments: vec![bytes("a")],
             };
             let command = ForwardedStep::Command(bytes("sort"), vec![bytes("k")]);
-            let (protocol, steps) = (RespVersion::Resp3, vec![ForwardedStep::Script(script), command]);
+            let steps = vec![ForwardedStep::Script(script), command];
             let id = ProposalId { sender: Sender { node: 2, incarnation: 9 }, sequence: 4 };
             let tag = ProposalTag { id, acknowledged_below: 1, acknowledged: vec![3] };
             let proposal = grant.is_some().then_some((5, tag));
             let request =
-                ForwardRequest { grant, namespace: 7, protocol, timeout_ms: 5_000, proposal, steps };
-            assert_eq!(ForwardRequest::decode(request.encode()).unwrap(), request);
+                ForwardRequest { grant, namespace: 7, is_resp3: true, timeout_ms: 5_000, proposal, steps };
+            let decode = |encoded| Decoder::new(encoded).value::<ForwardRequest>();
+            assert_eq!(decode(request.encode()).unwrap(), request);
             let encoded = request.encode();
-            assert!((0..encoded.len()).all(|len| ForwardRequest::decode(encoded.slice(..len)).is_err()));
+            assert!((0..encoded.len()).all(|len| decode(encoded.slice(..len)).is_err()));
         }
     }
 }

@@ -223,14 +223,7 @@ impl ScriptScheduler {
         let mut replies = Vec::with_capacity(job.steps.len());
         let mut reply_bytes = 0;
         for step in &job.steps {
-            let single = ScriptJob {
-                actor: job.actor.clone(),
-                steps: vec![step.clone()],
-                watched: Vec::new(),
-                is_transaction: false,
-                delegator: None,
-                deadline: Instant::now() + REQUEST_TIMEOUT_DEFAULT,
-            };
+            let single = ScriptJob::new(job.actor.clone(), vec![step.clone()]);
             let result = self.run(node, Arc::new(single)).await;
             let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
             reply_bytes += reply.bytes();
@@ -451,6 +444,12 @@ pub(super) fn panicked() -> Value {
 }
 
 impl ScriptJob {
+    /// Returns a job of a client of this node, outside a transaction, whose request timeout begins now.
+    pub(super) fn new(actor: Actor, steps: Vec<JobStep>) -> Self {
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        Self { actor, steps, watched: Vec::new(), is_transaction: false, delegator: None, deadline }
+    }
+
     /// Returns whether the job has neither scripts nor the time limit of a transaction.
     pub(super) fn has_only_commands(&self) -> bool {
         !self.is_transaction && self.steps.iter().all(|step| matches!(step.work, StepWork::Data(..)))
