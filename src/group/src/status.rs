@@ -222,10 +222,13 @@ impl Status {
     /// Returns the group's number, leader, members and number of slots.
     pub fn summary(&self) -> GroupSummary {
         let metrics = self.metrics();
+        // openraft's current term and leader may not be on disk yet, and a restart would then take them back.
+        let stored = metrics.vote.leader_id;
+        let is_stored = |leader: &NodeId| (metrics.current_term, *leader) == (stored.term, stored.node_id);
         GroupSummary {
             id: self.id,
-            leader: self.live_leader(&metrics),
-            term: Some(metrics.current_term),
+            leader: self.live_leader(&metrics).filter(is_stored),
+            term: Some(stored.term),
             voters: metrics.membership_config.voter_ids().collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             slots: self.leadership.map.read().owned().1.len() as u32,

@@ -142,3 +142,23 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     assert_eq!(rig.at(other).inbound.silence_of(old), None);
     assert!(rig.at(other).inbound.silence_of(leader).is_some());
 }
+
+/// A restart would take such a term back, as nemesis seed 7924180462702695834 showed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_vote_that_was_not_stored_is_not_reported() {
+    let rig = TestGroup::three().await;
+    let follower = rig.others(&[rig.leader().await])[0];
+    rig.write(&VOTERS, set("key", 1)).await;
+    rig.converged(&VOTERS).await;
+    rig.isolate(follower);
+    rig.log(follower).close().unwrap();
+    let replica = rig.at(follower);
+    let unstored = replica.status().metrics().current_term + 100;
+    let vote = Vote::new_committed(unstored, rig.others(&[follower])[0]);
+    let heartbeat =
+        AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
+    assert!(replica.leadership.raft.append_entries(heartbeat).await.is_err());
+    until("its replica has stopped", || replica.status().metrics().running_state.is_err()).await;
+    let summary = replica.status().summary();
+    assert!(summary.term < Some(unstored) && summary.leader.is_none(), "{summary:?}");
+}
