@@ -142,20 +142,43 @@ pub(crate) fn free_unused() {
     blocks[..count].iter().for_each(|block| unsafe { glibc::free(block.start) });
 }
 
+fn is_small(layout: Layout) -> bool {
+    layout.size() <= thread_cache::BYTES_MAX && layout.align() <= MALLOC_ALIGN
+}
+
+/// The slow path of [`GlobalAlloc::alloc`], with its contract. It is a call, so that the fast path saves no registers.
+#[inline(never)]
+unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
+    if layout.align() > MALLOC_ALIGN {
+        return unsafe { System.alloc(layout) };
+    }
+    let bytes = thread_cache::rounded(layout.size());
+    is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
+}
+
+/// The slow path of [`GlobalAlloc::dealloc`], with its contract.
+#[inline(never)]
+unsafe fn dealloc_uncached(start: *mut u8, layout: Layout) {
+    unsafe {
+        if layout.align() > MALLOC_ALIGN {
+            System.dealloc(start, layout);
+        } else if is_reused(layout.size()) {
+            return_to_pool(start);
+        } else {
+            thread_cache::open();
+            glibc::free(start);
+        }
+    }
+}
+
 // SAFETY: blocks that need more alignment than `malloc` provides are handled entirely by `System`. All others
 // are from `malloc`, have at least the requested size as rounded by `thread_cache`, and are either in use or pooled,
 // never both.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.align() > MALLOC_ALIGN {
-            return unsafe { System.alloc(layout) };
-        }
-        let bytes = layout.size();
-        if bytes <= thread_cache::BYTES_MAX {
-            return thread_cache::allocate(bytes);
-        }
-        is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
+        let cached = is_small(layout).then(|| thread_cache::take(layout.size())).flatten();
+        cached.unwrap_or_else(|| unsafe { alloc_uncached(layout) })
     }
 
     #[inline]
@@ -174,14 +197,8 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
         unsafe {
-            if layout.align() > MALLOC_ALIGN {
-                System.dealloc(start, layout);
-            } else if layout.size() <= thread_cache::BYTES_MAX {
-                thread_cache::free(start, layout.size());
-            } else if is_reused(layout.size()) {
-                return_to_pool(start);
-            } else {
-                glibc::free(start);
+            if !(is_small(layout) && thread_cache::add(start, layout.size())) {
+                dealloc_uncached(start, layout);
             }
         }
     }

@@ -27,15 +27,23 @@ struct FreeBlock {
 /// The free blocks of one size, the newest first.
 struct FreeList {
     first: Cell<Option<NonNull<FreeBlock>>>,
-    bytes: Cell<usize>,
+    /// The number of blocks that may still be added.
+    room: Cell<usize>,
 }
 
 /// The free blocks of one thread.
 struct FreeLists([FreeList; SIZE_CLASSES]);
 
+/// Empties and closes the cache when its thread exits.
+struct Owner;
+
 thread_local! {
     static CACHE: FreeLists = const {
-        FreeLists([const { FreeList { first: Cell::new(None), bytes: Cell::new(0) } }; SIZE_CLASSES])
+        FreeLists([const { FreeList { first: Cell::new(None), room: Cell::new(0) } }; SIZE_CLASSES])
+    };
+    static OWNER: Owner = {
+        CACHE.with(|cache| cache.set_room(CACHED_BYTES_MAX));
+        Owner
     };
 }
 
@@ -60,25 +68,26 @@ impl FreeLists {
         let block = list.first.get()?;
         // SAFETY: `add` wrote the block's beginning, and nothing else refers to it.
         list.first.set(unsafe { block.read() }.next);
-        list.bytes.set(list.bytes.get() - bytes_of(class));
+        list.room.set(list.room.get() + 1);
         Some(block.as_ptr().cast())
     }
 
     /// Caches a block unless its size class is full. Returns whether it did.
     ///
     /// # Safety
-    /// The same as for [`free`].
+    /// The same as for [`add`].
     #[inline]
     unsafe fn add(&self, start: *mut u8, class: usize) -> bool {
         let (list, block) = (&self.0[class], start.cast::<FreeBlock>());
-        let bytes = list.bytes.get() + bytes_of(class);
-        if bytes > CACHED_BYTES_MAX {
-            return false;
-        }
+        let Some(room) = list.room.get().checked_sub(1) else { return false };
         // SAFETY: every block from `malloc` is aligned for a pointer, and large enough for one.
         unsafe { block.write(FreeBlock { next: list.first.replace(NonNull::new(block)) }) };
-        list.bytes.set(bytes);
+        list.room.set(room);
         true
+    }
+
+    fn set_room(&self, bytes: usize) {
+        self.0.iter().enumerate().for_each(|(class, list)| list.room.set(bytes / bytes_of(class)));
     }
 
     fn clear(&self) {
@@ -91,36 +100,43 @@ impl FreeLists {
     }
 }
 
-impl Drop for FreeLists {
+impl Drop for Owner {
     fn drop(&mut self) {
-        self.clear();
+        free_cached();
+        CACHE.with(|cache| cache.set_room(0));
     }
+}
+
+/// Returns a cached block for at most [`BYTES_MAX`] bytes, if there is one.
+#[inline]
+pub(crate) fn take(bytes: usize) -> Option<*mut u8> {
+    CACHE.with(|cache| cache.take(class_for(bytes)))
 }
 
 /// Returns a block for at most [`BYTES_MAX`] bytes, or null if memory has run out.
-#[inline]
 pub(crate) fn allocate(bytes: usize) -> *mut u8 {
-    let class = class_for(bytes);
-    CACHE.try_with(|cache| cache.take(class)).ok().flatten().unwrap_or_else(|| glibc::malloc(bytes_of(class)))
+    take(bytes).unwrap_or_else(|| glibc::malloc(rounded(bytes)))
 }
 
-/// Caches or frees a block of at most [`BYTES_MAX`] bytes. An exiting thread caches nothing.
+/// Caches a block of at most [`BYTES_MAX`] bytes if there is room. Returns whether it did.
 ///
 /// # Safety
-/// The block must be from `malloc`, have at least [`rounded`] `bytes`, and not be used afterwards.
+/// The block must be from `malloc`, have at least [`rounded`] `bytes`, and not be used once it is cached.
 #[inline]
-pub(crate) unsafe fn free(start: *mut u8, bytes: usize) {
+pub(crate) unsafe fn add(start: *mut u8, bytes: usize) -> bool {
     // SAFETY: guaranteed by the caller.
-    unsafe {
-        if CACHE.try_with(|cache| cache.add(start, class_for(bytes))) != Ok(true) {
-            glibc::free(start);
-        }
-    }
+    CACHE.with(|cache| unsafe { cache.add(start, class_for(bytes)) })
+}
+
+/// Gives this thread's cache its room, unless the thread is exiting. A cache has none at first, so that only this call
+/// pays for checking the thread's state.
+pub(crate) fn open() {
+    let _ = OWNER.try_with(|_| ());
 }
 
 /// Frees this thread's cached blocks, each of which prevents its page from being released.
 pub(crate) fn free_cached() {
-    let _ = CACHE.try_with(FreeLists::clear);
+    CACHE.with(FreeLists::clear);
 }
 
 #[cfg(test)]
@@ -128,7 +144,17 @@ mod tests {
     use super::*;
 
     fn cached_bytes() -> usize {
-        CACHE.with(|cache| cache.0.iter().map(|list| list.bytes.get()).sum())
+        let cached = |(class, list): (usize, &FreeList)| {
+            (CACHED_BYTES_MAX / bytes_of(class) - list.room.get()) * bytes_of(class)
+        };
+        CACHE.with(|cache| cache.0.iter().enumerate().map(cached).sum())
+    }
+
+    unsafe fn free(start: *mut u8, bytes: usize) {
+        open();
+        if !unsafe { add(start, bytes) } {
+            unsafe { glibc::free(start) };
+        }
     }
 
     #[test]
