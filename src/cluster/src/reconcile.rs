@@ -15,7 +15,6 @@ use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_state::command::{AssignSlots, Command, SetTtlPolicies};
-use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -99,8 +98,7 @@ impl Reconciler {
         let outdated = |group: &Arc<Group>| group.leads() && group.map().read().owned().0 == 0;
         let groups = self.storage.data_groups().filter(outdated);
         join_all(groups.map(async |group| {
-            let ranges = metadata.slots.iter().filter(|range| range.group == group.id());
-            let slots: SlotSet = ranges.flat_map(|range| range.first..=range.last).collect();
+            let slots = metadata.table().slots_of(group.id());
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
             // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
             let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;

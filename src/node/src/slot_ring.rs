@@ -146,33 +146,38 @@ impl SlotTable {
     }
 
     fn from_owners(owners: &[GroupId]) -> Self {
-        let mut ranges: Vec<SlotRange> = Vec::new();
+        let mut table = Self::default();
         for (slot, &group) in (0..).zip(owners) {
-            match ranges.last_mut() {
-                Some(range) if range.group == group => range.last = slot,
-                _ => ranges.push(SlotRange { first: slot, last: slot, group }),
-            }
+            table.push(SlotRange { first: slot, last: slot, group });
         }
-        Self { ranges }
+        table
+    }
+
+    fn push(&mut self, next: SlotRange) {
+        match self.ranges.last_mut() {
+            Some(range) if range.group == next.group => range.last = next.last,
+            _ => self.ranges.push(next),
+        }
     }
 
     /// Builds a table from ranges in order. Without any range, the table has no owners.
     pub fn from_ranges(ranges: impl IntoIterator<Item = SlotRange>) -> Result<Self, SlotTableError> {
-        let mut owners = Vec::with_capacity(usize::from(SLOTS));
+        let (mut table, mut expected) = (Self::default(), 0);
         for SlotRange { first, last, group } in ranges {
-            let expected = owners.len() as Slot;
             if first != expected || last < first {
                 return Err(SlotTableError::Broken { first, last, expected });
             }
             if last >= SLOTS {
                 return Err(SlotTableError::Incomplete(u32::from(last) + 1));
             }
-            owners.resize(usize::from(last) + 1, group);
+            table.push(SlotRange { first, last, group });
+            expected = last + 1;
         }
-        if !owners.is_empty() && owners.len() != usize::from(SLOTS) {
-            return Err(SlotTableError::Incomplete(owners.len() as u32));
+        if [0, SLOTS].contains(&expected) {
+            Ok(table)
+        } else {
+            Err(SlotTableError::Incomplete(expected.into()))
         }
-        Ok(Self::from_owners(&owners))
     }
 
     /// Returns the table as the smallest possible number of ranges, in order.
@@ -190,7 +195,7 @@ impl SlotTable {
     /// Returns the slots of a group.
     pub fn slots_of(&self, group: GroupId) -> SlotSet {
         let own = self.ranges.iter().filter(|range| range.group == group);
-        own.flat_map(|range| range.first..=range.last).collect()
+        own.map(|range| (range.first, range.last)).collect()
     }
 }
 

@@ -117,6 +117,20 @@ impl FromIterator<Slot> for SlotSet {
     }
 }
 
+impl FromIterator<SlotSpan> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = SlotSpan>>(spans: I) -> Self {
+        let mut words = [0; WORDS];
+        for (mut first, last) in spans {
+            while first <= last {
+                let end = last.min(first | 63);
+                words[usize::from(first) / 64] |= u64::MAX << (first % 64) & u64::MAX >> (63 - end % 64);
+                first = end + 1;
+            }
+        }
+        Self(Arc::new(words))
+    }
+}
+
 impl std::fmt::Debug for SlotSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SlotSet({} slots)", self.len())
@@ -151,5 +165,13 @@ mod tests {
         assert_eq!(SlotSet::all().without(&set).union(&set), SlotSet::all());
         assert!(set.without(&SlotSet::all()).is_empty() && SlotSet::all().intersection(&set) == set);
         assert!(SlotSet::none().is_empty());
+    }
+
+    #[test]
+    fn spans_contain_exactly_their_slots() {
+        let ends = [0, 1, 62, 63, 64, 65, 127, 128, 1000, SLOTS - 1];
+        for (first, last) in ends.into_iter().flat_map(|first| ends.map(|last| (first, last))) {
+            assert!(SlotSet::from_iter([(first, last)]) == (first..=last).collect(), "{first} to {last}");
+        }
     }
 }
