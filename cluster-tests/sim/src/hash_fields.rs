@@ -57,7 +57,7 @@ pub(crate) fn plan_write(name: &str, input: &Input) -> Option<(Command, WriteRep
 }
 
 pub(crate) fn read_reply(builder: ReadReplyBuilder, found: ReadOk) -> Value {
-    builder.build(&CONTEXT, Few::from([ReadResult { entry: found.entry, time_ms: found.time_ms }]))
+    builder.build(&CONTEXT, &mut [ReadResult { entry: found.entry, time_ms: found.time_ms }])
 }
 
 pub(crate) fn read_result(builder: ReadReplyBuilder, found: ReadOk) -> OperationResult {

@@ -69,7 +69,8 @@ pub(crate) struct KeyLocation<'a> {
 impl<'a> KeyLocation<'a> {
     #[inline]
     pub(crate) fn of(key: &'a Key) -> Self {
-        Self { slot: key.slot(), hash: hash_of(key.into()), key: key.into() }
+        let borrowed = key.into();
+        Self { slot: key.slot(), hash: hash_of(borrowed), key: borrowed }
     }
 }
 

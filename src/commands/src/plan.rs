@@ -4,7 +4,6 @@
 //! The reply builder is called only if every operation of the plan succeeded. Otherwise the reply is the
 //! error, which starts with `UNKNOWN` if another part of the same write may have been applied.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,7 +40,6 @@ pub struct Context {
 pub type Planner = fn(&Context, &[Bytes]) -> Result<Plan, Value>;
 
 /// The execution plan of a Redis command: the store operations that it needs.
-#[derive(Debug)]
 pub enum Plan {
     /// The command needs no store operation and replies with this value.
     Immediate(Value),
@@ -93,7 +91,6 @@ pub struct FillPlan {
 }
 
 /// A pop from one key. It is a single store command, so concurrent pushes and pops cause no conflicts.
-#[derive(Debug)]
 pub struct PopPlan {
     /// The store command that pops.
     pub command: Command,
@@ -137,12 +134,6 @@ impl StepsPlan {
     }
 }
 
-impl fmt::Debug for StepsPlan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StepsPlan")
-    }
-}
-
 impl Plan {
     /// Plans a read of the same part of each key.
     pub(crate) fn read(keys: Few<Key>, part: ValuePart, builder: ReadReplyBuilder) -> Self {
@@ -158,7 +149,7 @@ impl Plan {
 }
 
 /// The result of a read of one key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadResult {
     /// The entry. `None` if the key is absent or expired.
     pub entry: Option<Entry>,
@@ -175,30 +166,38 @@ pub struct Applied {
     pub time_ms: u64,
 }
 
-type ReplyFn<T> = dyn FnOnce(&Context, Few<T>) -> Value + Send;
+type ReadReplyFn = dyn FnOnce(&Context, &mut [ReadResult]) -> Value + Send;
+type WriteReplyFn = dyn FnOnce(&Context, Few<Applied>) -> Value + Send;
 
-/// Builds a command's reply from the results of its plan.
-pub struct ReplyBuilder<T>(Box<ReplyFn<T>>);
-
-/// Builds the reply to a read from one [`ReadResult`] per key, in plan order.
-pub type ReadReplyBuilder = ReplyBuilder<ReadResult>;
+/// Builds the reply to a read from one [`ReadResult`] per key, in plan order. They are large, so it borrows them.
+pub struct ReadReplyBuilder(Box<ReadReplyFn>);
 
 /// Builds the reply to a write from one [`Applied`] per command, in plan order.
-pub type WriteReplyBuilder = ReplyBuilder<Applied>;
+pub struct WriteReplyBuilder(Box<WriteReplyFn>);
 
-impl<T> ReplyBuilder<T> {
+impl ReadReplyBuilder {
     /// Wraps a closure. A closure that captures nothing needs no allocation.
-    pub fn new(build: impl FnOnce(&Context, Few<T>) -> Value + Send + 'static) -> Self {
+    pub fn new(build: impl FnOnce(&Context, &mut [ReadResult]) -> Value + Send + 'static) -> Self {
         Self(Box::new(build))
     }
 
-    /// Builds the command's reply from the results of its reads or writes.
-    pub fn build(self, context: &Context, results: Few<T>) -> Value {
+    /// Builds the command's reply, and may take the entries.
+    pub fn build(self, context: &Context, results: &mut [ReadResult]) -> Value {
         (self.0)(context, results)
     }
 }
 
 impl WriteReplyBuilder {
+    /// Wraps a closure. A closure that captures nothing needs no allocation.
+    pub fn new(build: impl FnOnce(&Context, Few<Applied>) -> Value + Send + 'static) -> Self {
+        Self(Box::new(build))
+    }
+
+    /// Builds the command's reply.
+    pub fn build(self, context: &Context, results: Few<Applied>) -> Value {
+        (self.0)(context, results)
+    }
+
     /// Returns a builder for the same plan, executed as a single `Txn` of its commands.
     pub fn for_transaction(self) -> Self {
         Self::new(move |context, mut applied| {
@@ -210,12 +209,6 @@ impl WriteReplyBuilder {
             };
             self.build(context, results)
         })
-    }
-}
-
-impl<T> fmt::Debug for ReplyBuilder<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ReplyBuilder")
     }
 }
 

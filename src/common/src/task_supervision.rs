@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::panic::{self, AssertUnwindSafe};
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::task::{Context, Poll, Wake, Waker};
@@ -78,10 +77,11 @@ impl TaskMonitor {
 ///
 /// Polling a pending `watch` receiver locks a mutex of the channel. Connections wait for the shutdown signal next to
 /// their sockets, so all threads would otherwise contend for that mutex on every request.
-pub async fn poll_only_when_woken<F: Future>(future: F) -> F::Output {
+pub fn poll_only_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let wakeup = Arc::new(Wakeup { is_due: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
-    let (waker, mut task, mut future) = (Waker::from(wakeup.clone()), Waker::noop().clone(), pin!(future));
-    poll_fn(|cx| {
+    let (waker, mut task, mut future) =
+        (Waker::from(wakeup.clone()), Waker::noop().clone(), Box::pin(future));
+    poll_fn(move |cx| {
         if !task.will_wake(cx.waker()) {
             task = cx.waker().clone();
             *wakeup.task.lock() = task.clone();
@@ -89,7 +89,6 @@ pub async fn poll_only_when_woken<F: Future>(future: F) -> F::Output {
         let is_due = wakeup.is_due.swap(false, Ordering::AcqRel);
         if is_due { future.as_mut().poll(&mut Context::from_waker(&waker)) } else { Poll::Pending }
     })
-    .await
 }
 
 /// A waker that records the wake-up, and passes it on to a task.

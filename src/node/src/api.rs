@@ -10,7 +10,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::client_memory::ClientMemory;
-use quorate_common::config::Config;
+use quorate_common::config::{Config, Consistency};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
@@ -178,12 +178,17 @@ impl Node {
         if let Err(error) = self.admit_reads(reads) {
             return Completed { results: vec![Err(error); reads.len()], stop: None };
         }
-        let found = self.inner.requests.reader.read_pipeline(reads, required, deadline).await;
+        let reader = &self.inner.requests.reader;
+        let found = if reads.len() == 1 || reads.iter().any(|read| read.consistency == Consistency::Local) {
+            reader.read_at_least(reads, required, deadline).await
+        } else {
+            reader.read_pipeline(reads, required, deadline).await
+        };
         Completed::prefix(self.count_reads(&reads[..found.len()], found), reads.len())
     }
 
     /// Traces reads, and charges them to the rate limits.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit_reads(&self, reads: &[Read]) -> Result<()> {
         let Some(first) = reads.first() else { return Ok(()) };
         trace::record_access(AccessKind::Read, reads.len(), Some(&first.key));
@@ -191,9 +196,9 @@ impl Node {
         self.inner.requests.writer.admission.check_rate_limits(namespaces).map_err(Error::without_outcome)
     }
 
+    #[inline]
     pub(crate) fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
         assert_eq!(found.len(), reads.len(), "invariant 39: each read gets its own result");
-        self.inner.requests.lookups.count(&found);
         self.inner.requests.operations.read(reads, &found);
         found
     }
@@ -325,14 +330,16 @@ impl Node {
 
     /// Returns the number of keyspace hits and misses for this node's clients.
     pub fn hits_and_misses(&self) -> [u64; 2] {
-        self.inner.requests.lookups.counts()
+        self.inner.requests.operations.hits_and_misses()
     }
 
     /// Counts the replies to a client's `Get` commands as keyspace hits and misses.
     pub fn count_lookups(&self, replies: &[Reply]) {
-        let hits = replies.iter().filter(|reply| matches!(reply, Reply::Found(Some(_)))).count();
-        let misses = replies.iter().filter(|reply| matches!(reply, Reply::Found(None))).count();
-        self.inner.requests.lookups.add(hits as u64, misses as u64);
+        for reply in replies {
+            if let Reply::Found(entry) = reply {
+                self.inner.requests.operations.logged_read(entry.is_some());
+            }
+        }
     }
 
     /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged. `None` stands
@@ -469,6 +476,7 @@ impl Node {
     }
 
     /// Records the latency of a completed request in the metrics.
+    #[inline]
     pub fn record_latency(&self, protocol: Protocol, stats: &RequestStats, elapsed: Duration) {
         // Requests that touch no group, such as cluster status, are not timed.
         if let Some(kind) = stats.kind {

@@ -27,6 +27,7 @@ pub struct Read {
 
 impl Read {
     /// Returns a read without a limit on staleness.
+    #[inline]
     pub fn new(key: Key, consistency: Consistency, part: ValuePart) -> Self {
         Self { key, consistency, max_staleness: None, part }
     }

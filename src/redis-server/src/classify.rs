@@ -43,7 +43,7 @@ pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
 }
 
 /// Returns the route of a plan, and adds the values that planning has decoded to a client's `charge`.
-#[inline]
+#[inline(always)]
 pub(crate) fn classify(
     node: &ClusterNode,
     (spec, arguments): (&Spec, &[Bytes]),

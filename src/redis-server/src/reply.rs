@@ -25,11 +25,11 @@ pub(crate) fn read_reply(
     }
     let take = |ok: &mut ReadOk| ReadResult { entry: ok.entry.take(), time_ms: ok.time_ms };
     match results {
-        [Ok(only)] => builder.build(context, Few::from([take(only)])),
+        [Ok(only)] => builder.build(context, &mut [take(only)]),
         _ => {
-            let mut found = Few::with_capacity(results.len());
+            let mut found = Vec::with_capacity(results.len());
             found.extend(results.iter_mut().flatten().map(take));
-            builder.build(context, found)
+            builder.build(context, &mut found)
         }
     }
 }

@@ -481,8 +481,8 @@ pub(crate) fn read_reply(
         Reply::Rejected(rejection) => Err(Value::err(rejection)),
         _ => Err(Value::err("internal error: unexpected reply type for a read")),
     });
-    match found.collect::<Result<_, _>>() {
-        Ok(found) => builder.build(context, found),
+    match found.collect::<Result<Few<_>, _>>() {
+        Ok(mut found) => builder.build(context, &mut found),
         Err(value) => value,
     }
 }

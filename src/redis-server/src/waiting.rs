@@ -38,5 +38,7 @@ pub(crate) async fn run(node: &ClusterNode, plan: WaitPlan, found: Option<ReadOk
 
 /// Returns the builder of the reply to a [`FillPlan`] whose first read finds a fresh value.
 pub(crate) fn hit_reply() -> ReadReplyBuilder {
-    ReadReplyBuilder::new(|_, mut found| fill_reply(found.pop().and_then(|found| found.entry), Some(0)))
+    ReadReplyBuilder::new(|_, found| {
+        fill_reply(found.first_mut().and_then(|found| found.entry.take()), Some(0))
+    })
 }

@@ -62,9 +62,10 @@ impl Executor {
         };
         match plan {
             Plan::Immediate(reply) => reply,
-            Plan::Read { reads, builder } => {
-                builder.build(&context, reads.iter().map(|(key, part)| self.read(key, part)).collect())
-            }
+            Plan::Read { reads, builder } => builder.build(
+                &context,
+                &mut reads.iter().map(|(key, part)| self.read(key, part)).collect::<Vec<_>>(),
+            ),
             Plan::Write { commands, builder } => {
                 builder.build(&context, commands.iter().map(|command| self.write(command)).collect())
             }

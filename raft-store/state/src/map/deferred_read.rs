@@ -11,7 +11,7 @@ use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES
 use serde::{Deserialize, Serialize};
 
 use super::lookup::{PREFETCH_BATCH, PREFETCH_MAP_BYTES_MIN, PREFETCH_MIN};
-use super::{Entry, FoundInPlace, FoundRecord, KeyLocation, Lookup, Position, TtlMap, ValuePart};
+use super::{Entry, FoundRecord, KeyLocation, Lookup, Position, TtlMap, ValuePart};
 use crate::collection::{CollectionCall, CollectionReply, Selection};
 use crate::command::Content;
 use crate::reply_budget::ReplyBudget;
@@ -87,11 +87,7 @@ impl TtlMap {
 
     #[inline(always)]
     fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
-        match self.view().look_up(at) {
-            FoundInPlace::Hit(ref found) => Lookup::Hit(read_or_defer(found, key, part)),
-            FoundInPlace::Miss => Lookup::Miss,
-            FoundInPlace::NotOwner => Lookup::NotOwner,
-        }
+        self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 
     /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's position to `on_result`.
@@ -102,11 +98,11 @@ impl TtlMap {
         &self,
         reads: &[R],
         bytes_max: usize,
-        mut on_result: impl FnMut(&R, Lookup, Position) -> bool,
+        mut on_result: impl FnMut(&R, &mut Lookup, Position) -> bool,
     ) {
         let (mut bytes, mut work_bytes, mut locations) = (0, 0, Vec::new());
         for (index, read) in reads.iter().enumerate() {
-            if index % PREFETCH_BATCH == 0 {
+            if index % PREFETCH_BATCH == 0 && reads.len() >= PREFETCH_MIN {
                 self.locate(
                     reads[index..].iter().take(PREFETCH_BATCH).map(|read| Some(read.key())),
                     &mut locations,
@@ -118,7 +114,7 @@ impl TtlMap {
                 .copied()
                 .flatten()
                 .unwrap_or_else(|| KeyLocation::of(key));
-            let found = self.get_or_defer_at(at, key, part);
+            let mut found = self.get_or_defer_at(at, key, part);
             if let Lookup::Hit(entry) = &found {
                 bytes += entry.unshared_bytes();
                 if bytes > bytes_max && index > 0 {
@@ -126,7 +122,7 @@ impl TtlMap {
                 }
             }
             work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
-            if !on_result(read, found, Position { slot: at.slot, hash: at.hash })
+            if !on_result(read, &mut found, Position { slot: at.slot, hash: at.hash })
                 || work_bytes > READ_WORK_BYTES_MAX
             {
                 return;

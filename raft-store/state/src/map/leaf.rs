@@ -251,12 +251,13 @@ impl Leaf {
     #[inline]
     pub(super) fn get(&self, hash: KeyHash, key: KeyRef<'_>) -> Option<FoundRecord<'_>> {
         // The only record with the tag is almost always the key's, so it is decoded before the comparison.
-        match self.page.tagged(hash) {
-            tagged if tagged.len() == 1 => {
-                Some(self.at(tagged.start)).filter(|found| found.record.key == key)
-            }
-            _ => self.page.find(hash, key).ok().map(|at| self.at(at)),
+        let tagged = self.page.tagged(hash);
+        let mut found =
+            Some(self.at(if tagged.len() == 1 { tagged.start } else { self.page.find(hash, key).ok()? }));
+        if found.as_ref().is_some_and(|found| found.record.key != key) {
+            found = None;
         }
+        found
     }
 
     /// Returns a key's value if it is stored out of line.

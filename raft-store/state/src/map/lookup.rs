@@ -11,19 +11,10 @@
 use quorate_base::key::Key;
 use quorate_base::mutant;
 
-use super::{FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Slots, Transactions};
+use super::{
+    Entry, FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Lookup, Slots, Transactions,
+};
 use crate::command::Condition;
-
-/// The result of a zero-copy lookup, which borrows from the map.
-#[derive(Debug, Clone, Copy)]
-pub enum FoundInPlace<'a> {
-    /// The key is present.
-    Hit(FoundRecord<'a>),
-    /// The key is absent or expired.
-    Miss,
-    /// The group does not own the slot.
-    NotOwner,
-}
 
 /// A read-only view of the keys as clients see them, as of group time. An entry's visibility depends on the
 /// keyspace, on transaction locks and on invalidations.
@@ -46,12 +37,11 @@ impl<'a> KeyView<'a> {
     /// Returns the condition that a key has not changed since now, or `None` if it is locked or not owned.
     pub fn unchanged_condition(&self, key: &Key) -> Option<Condition> {
         let at = KeyLocation::of(key);
-        match self.look_up(at) {
-            _ if self.txns.has_write_intent(at) => None,
-            FoundInPlace::Hit(found) => Some(Condition::Version(found.record.stamp.version)),
-            FoundInPlace::Miss => Some(Condition::AbsentSince(self.keyspace.version())),
-            FoundInPlace::NotOwner => None,
+        if !self.serves(at) || self.txns.has_write_intent(at) {
+            return None;
         }
+        let absent = Condition::AbsentSince(self.keyspace.version());
+        Some(self.visible(at).map_or(absent, |found| Condition::Version(found.record.stamp.version)))
     }
 
     /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes effect only
@@ -62,15 +52,25 @@ impl<'a> KeyView<'a> {
         pending.into_iter().chain(self.fields_due_since(key, now_ms)).min()
     }
 
+    /// Looks a key up, and converts its record where it is, because a record is large.
+    #[inline(always)]
+    pub(super) fn look_up(
+        &self,
+        at: KeyLocation<'_>,
+        to_entry: impl FnOnce(&FoundRecord<'a>) -> Entry,
+    ) -> Lookup {
+        if !self.serves(at) {
+            return Lookup::NotOwner;
+        }
+        match &self.keyspace.find(at) {
+            Some(found) if self.is_alive(found) => Lookup::Hit(to_entry(found)),
+            _ => Lookup::Miss,
+        }
+    }
+
     #[inline]
-    pub(super) fn look_up(&self, at: KeyLocation<'_>) -> FoundInPlace<'a> {
-        if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
-            return FoundInPlace::NotOwner;
-        }
-        match self.keyspace.find(at) {
-            Some(found) if self.is_alive(&found) => FoundInPlace::Hit(found),
-            _ => FoundInPlace::Miss,
-        }
+    fn serves(&self, at: KeyLocation<'_>) -> bool {
+        self.keyspace.owns(at.slot) || mutant!(ServeUnownedSlot)
     }
 
     #[inline]

@@ -78,7 +78,7 @@ pub(crate) use keyspace::MapHeader;
 pub use keyspace::{Dropped, Keyspace, MapStats};
 pub use leaf::FoundRecord;
 pub(crate) use leaf::Leaf;
-pub use lookup::{FoundInPlace, KeyView};
+pub use lookup::KeyView;
 pub(crate) use migration::source::release_slots;
 pub use migration::source::{DirtyKeys, MigrationSource};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
@@ -259,11 +259,7 @@ impl TtlMap {
 
     /// Does the same as [`Self::get`], but returns only a part of the value.
     pub fn get_part(&self, key: &Key, part: &ValuePart) -> Lookup {
-        match self.view().look_up(KeyLocation::of(key)) {
-            FoundInPlace::Hit(found) => Lookup::Hit(found.to_part(part, &mut ReplyBudget::default())),
-            FoundInPlace::Miss => Lookup::Miss,
-            FoundInPlace::NotOwner => Lookup::NotOwner,
-        }
+        self.view().look_up(KeyLocation::of(key), |found| found.to_part(part, &mut ReplyBudget::default()))
     }
 
     /// Returns the group time, ms: the largest leader time of all applied log entries.

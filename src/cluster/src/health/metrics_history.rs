@@ -110,7 +110,7 @@ impl MetricsHistory {
 
     /// Samples this node's counters and its memory use.
     fn sample(&self) -> PeriodView {
-        let [hits, misses] = self.requests.lookups.counts();
+        let [hits, misses] = self.requests.operations.hits_and_misses();
         PeriodView {
             reads: hits + misses,
             hits,

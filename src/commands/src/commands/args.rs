@@ -9,7 +9,7 @@ use quorate_common::Few;
 use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 
-use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
+use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
 /// A plan, or the command's error reply.
@@ -117,15 +117,15 @@ pub(super) fn read_keys(
     }
     let storable: Vec<bool> = args.iter().map(|arg| check_user_key(arg).is_ok()).collect();
     let builder = ReadReplyBuilder::new(move |context, found| {
-        let mut found = found.into_iter();
+        let mut found = found.iter_mut();
         let result = |is_storable: bool| {
             let read = if is_storable { found.next() } else { None };
-            read.unwrap_or(ReadResult { entry: None, time_ms: 0 })
+            read.map(std::mem::take).unwrap_or_default()
         };
-        builder.build(context, storable.into_iter().map(result).collect())
+        builder.build(context, &mut storable.into_iter().map(result).collect::<Vec<_>>())
     });
     if keys.is_empty() {
-        Plan::Immediate(builder.build(context, Few::new()))
+        Plan::Immediate(builder.build(context, &mut []))
     } else {
         Plan::read(keys, part, builder)
     }
@@ -149,7 +149,7 @@ pub(super) fn read_part(
     part: ValuePart,
     to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
 ) -> Plan {
-    let builder = ReadReplyBuilder::new(|context, mut found| match found.first_mut() {
+    let builder = ReadReplyBuilder::new(|context, found| match found.first_mut() {
         Some(found) => to_reply(context, found.entry.take(), found.time_ms),
         None => unexpected_reply(),
     });

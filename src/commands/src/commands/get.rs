@@ -51,8 +51,8 @@ fn get(context: &Context, args: &[Bytes]) -> PlanResult {
 fn mget(context: &Context, args: &[Bytes]) -> PlanResult {
     let builder = ReadReplyBuilder::new(|_, found| {
         // `MGET` returns nil for a key that is a collection.
-        let string_entry = |found: ReadResult| found.entry.filter(|entry| !is_collection(entry));
-        let values = found.into_iter().map(|found| string_entry(found).map(|entry| entry.value));
+        let string_entry = |found: &mut ReadResult| found.entry.take().filter(|entry| !is_collection(entry));
+        let values = found.iter_mut().map(|found| string_entry(found).map(|entry| entry.value));
         Value::Array(values.map(Value::bulk_or_null).collect())
     });
     Ok(read_keys(context, args, ValuePart::Full, builder))

@@ -83,7 +83,7 @@ fn pfadd(context: &Context, args: &[Bytes]) -> PlanResult {
 fn pfcount(context: &Context, args: &[Bytes]) -> PlanResult {
     let builder = ReadReplyBuilder::new(|_, found| {
         let mut merged = Registers::empty();
-        for entry in found.into_iter().filter_map(|found| found.entry) {
+        for entry in found.iter_mut().filter_map(|found| found.entry.take()) {
             if is_collection(&entry) {
                 return rejected(&Rejection::WrongType);
             }

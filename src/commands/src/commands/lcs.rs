@@ -38,7 +38,7 @@ fn lcs(context: &Context, args: &[Bytes]) -> PlanResult {
             return Value::err("The specified keys must contain string values");
         }
         let mut values =
-            found.into_iter().map(|found| found.entry.map(|entry| entry.value).unwrap_or_default());
+            found.iter_mut().map(|found| found.entry.take().map(|entry| entry.value).unwrap_or_default());
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
         options.map_or_else(|error| error, |options| to_value(&a, &b, options))
     });

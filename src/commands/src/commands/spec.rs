@@ -243,7 +243,8 @@ impl Spec {
     /// Returns whether the command has this name, in upper or lower case.
     #[inline]
     pub fn is_named(&self, name: &[u8]) -> bool {
-        self.name.as_bytes().eq_ignore_ascii_case(name)
+        self.name.len() == name.len()
+            && self.name.bytes().zip(name).all(|(own, byte)| own == byte.to_ascii_lowercase())
     }
 
     /// Returns the subcommand with this name, in upper or lower case.

@@ -44,7 +44,7 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Int(number), _) => header(out, b':', *number),
         (Value::Bulk(bytes), _) => {
             // Unlike `put_slice`, this is inlined.
-            bulk_length(out, bytes.len());
+            out.extend_from_slice(header_in(&mut [0; HEADER_BYTES_MAX], b'$', bytes.len() as i64));
             out.extend_from_slice(bytes);
             out.extend_from_slice(b"\r\n");
         }
@@ -186,8 +186,12 @@ pub fn command(out: &mut impl BufMut, arguments: &[impl AsRef<[u8]>]) {
 }
 
 fn header(out: &mut impl BufMut, kind: u8, number: i64) {
-    // The line is built from its end, and appended in one piece.
-    let mut line = [0; HEADER_BYTES_MAX];
+    out.put_slice(header_in(&mut [0; HEADER_BYTES_MAX], kind, number));
+}
+
+/// Builds a line with a type byte and a number from the end of `line`, and returns it.
+#[inline(always)]
+fn header_in(line: &mut [u8; HEADER_BYTES_MAX], kind: u8, number: i64) -> &[u8] {
     let (mut at, mut remaining) = (HEADER_BYTES_MAX - 2, number.unsigned_abs());
     line[at..].copy_from_slice(b"\r\n");
     loop {
@@ -203,7 +207,7 @@ fn header(out: &mut impl BufMut, kind: u8, number: i64) {
         line[at] = b'-';
     }
     line[at - 1] = kind;
-    out.put_slice(&line[at - 1..]);
+    &line[at - 1..]
 }
 
 fn length(out: &mut impl BufMut, kind: u8, len: usize) {

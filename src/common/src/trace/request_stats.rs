@@ -178,7 +178,7 @@ pub fn set_trace(trace: Arc<RequestTrace>) {
 }
 
 /// Returns the statistics of the current request, and resets them and its trace.
-#[inline]
+#[inline(always)]
 pub fn end_request() -> RequestStats {
     let stats = with_request(|request| {
         request.trace = None;

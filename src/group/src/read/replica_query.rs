@@ -4,6 +4,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -123,7 +124,7 @@ impl Reads {
         &self,
         reads: &[R],
         proof: Option<LeadershipProof>,
-        to_result: impl Fn(&R, Option<Entry>, &TtlMap, u64) -> T,
+        to_result: impl Fn(Option<Entry>, &TtlMap, u64) -> T,
     ) -> Vec<T> {
         if proof.is_some_and(|proof| !self.needs_no_round(proof)) {
             return Vec::new();
@@ -137,13 +138,12 @@ impl Reads {
             return Vec::new();
         }
         let (mut results, time_ms) = (Vec::with_capacity(reads.len()), map.time_ms().max(now_ms));
-        self.look_up(&map, reads, |read, found| {
-            let entry = match found {
-                Lookup::Hit(entry) => Some(entry),
-                Lookup::Miss => None,
+        self.look_up(&map, reads, |found| {
+            match replace(found, Lookup::Miss) {
+                Lookup::Hit(entry) => results.push(to_result(Some(entry), &map, time_ms)),
+                Lookup::Miss => results.push(to_result(None, &map, time_ms)),
                 Lookup::NotOwner => return false,
-            };
-            results.push(to_result(read, entry, &map, time_ms));
+            }
             true
         });
         results
@@ -231,8 +231,8 @@ impl Reads {
         let output = match query {
             GroupQuery::Keys(keys) => {
                 let mut all = Vec::with_capacity(keys.len());
-                self.look_up(map, keys, |_, found| {
-                    all.push(found);
+                self.look_up(map, keys, |found| {
+                    all.push(replace(found, Lookup::Miss));
                     true
                 });
                 Some(QueryOutput::Keys(all))
@@ -259,7 +259,7 @@ impl Reads {
 
     /// Reads keys, and records the hits in the key statistics and, for eviction, in the access frequencies.
     #[inline]
-    fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&R, Lookup) -> bool) {
+    fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&mut Lookup) -> bool) {
         self.lookups.fetch_add(reads.len() as u64, Ordering::Relaxed);
         let (recorder, stats) = (self.read_recorder(), &self.leadership.applied.key_stats);
         let now_s = stats.now_s();
@@ -272,8 +272,8 @@ impl Reads {
                 }
             }
             #[cfg(feature = "mutants")]
-            let found = crate::mutants::by_own_clock(found);
-            on_result(read, found)
+            let found = &mut crate::mutants::by_own_clock(found.clone());
+            on_result(found)
         });
     }
 

@@ -203,8 +203,9 @@ impl Namespaces {
     }
 
     /// Returns the number of databases, from the local copy of the cluster metadata.
+    #[inline]
     pub fn databases(&self) -> NamespaceId {
-        self.requests.router.metadata.with(ClusterMetadata::databases).unwrap_or(NUMBERED_NAMESPACES)
+        NUMBERED_NAMESPACES + self.requests.router.metadata.namespaces_created()
     }
 
     /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the

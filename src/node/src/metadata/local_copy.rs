@@ -1,6 +1,7 @@
 //! This node's copy of the cluster metadata. Every request reads it, so reading takes no lock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
@@ -14,6 +15,8 @@ pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>
 #[derive(Default)]
 pub(crate) struct LocalMetadata {
     current: ArcSwapOption<ClusterMetadata>,
+    /// A copy of `namespaces_created`, which every Redis request needs.
+    namespaces_created: AtomicU16,
     changes: watch::Sender<Option<Arc<ClusterMetadata>>>,
 }
 
@@ -28,15 +31,22 @@ impl LocalMetadata {
         current.as_deref().map(look_up)
     }
 
+    #[inline]
+    pub(crate) fn namespaces_created(&self) -> u16 {
+        self.namespaces_created.load(Ordering::Acquire)
+    }
+
     pub(crate) fn subscribe(&self) -> MetadataReceiver {
         self.changes.subscribe()
     }
 
     pub(crate) fn set(&self, metadata: ClusterMetadata) {
-        // Both copies change under the channel's lock, so a task that has seen one never finds the other older.
+        // All copies change under the channel's lock, so a task that has seen one never finds another older.
         self.changes.send_modify(|published| {
+            let created = metadata.namespaces_created;
             *published = Some(Arc::new(metadata));
             self.current.store(published.clone());
+            self.namespaces_created.store(created, Ordering::Release);
         });
     }
 }

@@ -14,7 +14,7 @@ use quorate_common::metrics::Scrape;
 use quorate_common::task_supervision;
 use quorate_net::transport::{Lane, PeerState, Transport};
 use quorate_wal::WalHistograms;
-pub(crate) use requests::{Lookups, OperationMetrics};
+pub(crate) use requests::OperationMetrics;
 
 use crate::NodeInner;
 use crate::VERSION;
@@ -26,7 +26,6 @@ impl NodeInner {
         scrape.gauge("quorate_build_info", help).by("version", [(VERSION, 1.0)]);
         process::metrics(&mut scrape);
         scrape.counter("quorate_panics_total", "Panics in this process.").value(task_supervision::panics());
-        self.requests.lookups.metrics(&mut scrape);
         self.requests.operations.metrics(&mut scrape);
         self.loaders.metrics(&mut scrape);
         let help = "Operations that exceeded the slow log threshold.";

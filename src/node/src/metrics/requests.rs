@@ -56,6 +56,8 @@ impl Default for ProtocolTable {
 #[derive(Debug, Default)]
 pub struct OperationMetrics {
     tables: PerThread<[ProtocolTable; PROTOCOLS.len()]>,
+    /// The hits and misses of the reads that went through the log.
+    logged_reads: PerThread<Counts<2>>,
     latency: [[RequestHistogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
 
@@ -76,6 +78,7 @@ impl OperationMetrics {
         total
     }
 
+    #[inline]
     pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
         let table = self.table();
         for (read, found) in reads.iter().zip(found) {
@@ -86,6 +89,19 @@ impl OperationMetrics {
             };
             table.reads[read.consistency as usize][index].fetch_add(1, Relaxed);
         }
+    }
+
+    pub(crate) fn logged_read(&self, is_hit: bool) {
+        self.logged_reads.local()[usize::from(!is_hit)].fetch_add(1, Relaxed);
+    }
+
+    /// Returns how many lookups of this node's clients found a key, and how many did not. Failed ones are not counted.
+    pub fn hits_and_misses(&self) -> [u64; 2] {
+        [0, 1].map(|found| {
+            let reads = self.tables.copies().flatten().flat_map(|table| &table.reads);
+            reads.map(|counts| counts[found].load(Relaxed)).sum::<u64>()
+                + self.logged_reads.sum(|counts| &counts[found])
+        })
     }
 
     pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
@@ -123,6 +139,8 @@ impl OperationMetrics {
 
     /// Reports all metrics. Counters that are 0 are left out.
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
+        let found = FOUND.into_iter().zip(self.hits_and_misses());
+        scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", found);
         let help = "Operations requested by clients, counted per key.";
         let mut operations = scrape.counter("quorate_operations_total", help);
         for (index, protocol) in PROTOCOLS.iter().enumerate() {
@@ -176,36 +194,6 @@ impl ProtocolTable {
         for (operation, counts) in Command::NAMES.iter().zip(&self.writes) {
             row(operation, CONSISTENCIES[0], &WRITTEN, counts);
         }
-    }
-}
-
-/// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
-#[derive(Debug, Default)]
-pub struct Lookups(PerThread<Counts<2>>);
-
-impl Lookups {
-    pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
-        let results = found.iter().flatten();
-        let (hits, all) =
-            results.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
-        self.add(hits, all - hits);
-    }
-
-    pub(crate) fn add(&self, hits: u64, misses: u64) {
-        let counts = self.0.local();
-        counts[0].fetch_add(hits, Relaxed);
-        counts[1].fetch_add(misses, Relaxed);
-    }
-
-    /// Returns how many look-ups found a key, and how many did not.
-    pub fn counts(&self) -> [u64; 2] {
-        [0, 1].map(|index| self.0.sum(|counts| &counts[index]))
-    }
-
-    pub(super) fn metrics(&self, scrape: &mut Scrape) {
-        let [hits, misses] = self.counts();
-        let counts = [("hit", hits), ("miss", misses)];
-        scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", counts);
     }
 }
 

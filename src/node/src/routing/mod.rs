@@ -28,7 +28,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::limits::TXN_DECISIONS_QUEUED_MAX;
-use crate::metrics::{Lookups, OperationMetrics};
+use crate::metrics::OperationMetrics;
 use crate::storage::Storage;
 use crate::txn::Coordinator;
 use crate::txn::resolver::Resolver;
@@ -53,8 +53,6 @@ pub struct Requests {
     pub resolver: Arc<Resolver>,
     /// Two-phase commit.
     pub coordinator: Arc<Coordinator>,
-    /// The counts of keyspace hits and misses.
-    pub lookups: Lookups,
     /// The counts and latencies of reads and writes.
     pub operations: OperationMetrics,
 }
@@ -68,7 +66,14 @@ impl Requests {
         let writer = Writer::new(router.clone(), decisions.0.clone());
         let resolver = Arc::new(Resolver::new(writer.clone(), decisions));
         let coordinator = Arc::new(Coordinator::new(reader.clone(), writer.clone(), resolver.clone()));
-        let (lookups, operations) = Default::default();
-        Arc::new(Self { router, reader, views, writer, resolver, coordinator, lookups, operations })
+        Arc::new(Self {
+            router,
+            reader,
+            views,
+            writer,
+            resolver,
+            coordinator,
+            operations: OperationMetrics::default(),
+        })
     }
 }

@@ -186,7 +186,7 @@ impl Reader {
         replica.reads().read_at_once(
             reads,
             (!may_be_stale).then(|| proof(consistency)),
-            |_, entry, map, time_ms| {
+            |entry, map, time_ms| {
                 let (version, last_cross_group_commit) = (map.version(), map.txns().last_commit());
                 Ok(ReadOk {
                     group,

@@ -7,7 +7,6 @@
 
 use std::iter::repeat_with;
 
-use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use tokio::time::Instant;
@@ -18,16 +17,13 @@ use crate::limits::{ORDERED_READ_ROUNDS_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SL
 use crate::{Read, ReadOk};
 
 impl Reader {
-    /// Like [`Self::read_at_least`], and the reads appear to execute in order, unless they are `local`.
+    /// Like [`Self::read_at_least`], and the reads appear to execute in order. They must not be `local`.
     pub(crate) async fn read_pipeline(
         &self,
         reads: &[Read],
         required: usize,
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
-        if reads.len() == 1 || reads.iter().any(|read| read.consistency == Consistency::Local) {
-            return self.read_at_least(reads, required, deadline).await;
-        }
         let mut results = Vec::new();
         let (mut bytes, mut rounds, started) = (0, 0, Instant::now());
         while results.len() < reads.len() {
@@ -100,6 +96,7 @@ mod tests {
     use quorate_base::GroupId;
 
     use super::*;
+    use crate::Consistency;
 
     /// Counts reads that are given as their group, its version, and whether the key is unchanged.
     fn count(reads: &[(GroupId, u64, bool)]) -> usize {

@@ -58,6 +58,7 @@ pub(crate) fn caller(
 }
 
 /// Checks whether the caller may use a command at all. [`check_plan`] checks the keys of its plan.
+#[inline(always)]
 pub(crate) fn check_command(
     authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,
@@ -111,6 +112,7 @@ pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session
     }
 }
 
+#[inline(always)]
 pub(crate) fn check_plan(
     authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,

@@ -1,7 +1,9 @@
 //! The memory of connection buffers. Idle connections return their buffers to a per-thread pool, and take from it when
 //! input arrives, because allocations above a kilobyte are slow. Oversized buffers shrink.
 
+use std::array::from_fn;
 use std::cell::RefCell;
+use std::mem::{swap, take};
 
 use bytes::BytesMut;
 use quorate_common::client_memory::MemoryCharge;
@@ -12,30 +14,40 @@ use crate::limits::{RESP_NEW_BUFFER_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_PO
 const SHRINK_DIVISOR: usize = 4;
 
 thread_local! {
-    static BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
+    /// The number of pooled buffers, which come first, and then placeholders.
+    static POOL: RefCell<(usize, [BytesMut; RESP_POOLED_BUFFERS_MAX])> = RefCell::new((0, from_fn(|_| BytesMut::new())));
 }
 
-#[inline]
+/// Gives a released buffer its memory.
+#[inline(always)]
 pub(super) fn acquire(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
-        *buffer = BUFFERS
-            .with_borrow_mut(Vec::pop)
-            .unwrap_or_else(|| BytesMut::with_capacity(RESP_NEW_BUFFER_BYTES));
+        POOL.with_borrow_mut(|(count, pool)| match pool.get_mut(count.wrapping_sub(1)) {
+            Some(last) => {
+                *count -= 1;
+                // An exhausted buffer has no capacity either, but still refers to its allocation.
+                *buffer = take(last);
+            }
+            None => *buffer = BytesMut::with_capacity(RESP_NEW_BUFFER_BYTES),
+        });
     }
 }
 
-/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size.
-#[inline]
+/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size. Shrinks any other.
+#[inline(always)]
 pub(super) fn release(buffer: &mut BytesMut, charge: &mut MemoryCharge) {
-    let buffer = std::mem::take(buffer);
-    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs out.
-    if buffer.capacity() > 0 && buffer.capacity().max(charge.bytes()) <= RESP_POOLED_BUFFER_BYTES_MAX {
-        BUFFERS.with_borrow_mut(|pool| {
-            if pool.len() < RESP_POOLED_BUFFERS_MAX {
-                pool.push(buffer);
-            }
-        });
+    if !buffer.is_empty() {
+        return shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
     }
+    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs out.
+    let fits = buffer.capacity() > 0 && buffer.capacity().max(charge.bytes()) <= RESP_POOLED_BUFFER_BYTES_MAX;
+    POOL.with_borrow_mut(|(count, pool)| match pool.get_mut(*count).filter(|_| fits) {
+        Some(free) => {
+            *count += 1;
+            swap(buffer, free);
+        }
+        None => *buffer = BytesMut::new(),
+    });
     charge.set(0);
 }
 

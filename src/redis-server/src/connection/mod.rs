@@ -16,7 +16,7 @@
 mod buffers;
 mod receive;
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use futures_util::future::{Either, select};
 use quorate_commands::commands::args::above_value_max;
 use quorate_commands::commands::collections::block_timeout;
 use quorate_commands::protocol::Value;
@@ -47,8 +48,8 @@ use crate::executor::execute_run;
 use crate::large_reply::LargeReply;
 use crate::limits::{
     RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
-    RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_POOLED_BUFFER_BYTES_MAX,
-    RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
+    RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES,
+    RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ListenerKind, Session};
@@ -329,17 +330,21 @@ impl Connection {
     /// Executes one run. The socket is watched only during a heavy read, which a reset cancels.
     async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
         let client = self.session.client.clone();
-        let watch = async {
-            // The run is polled first and by the same task, so this needs no waker.
-            poll_fn(|_| if client.is_computing() { Poll::Ready(()) } else { Poll::Pending }).await;
-            Box::pin(self.stream.reset()).await;
-            client.mark_broken();
-            pending().await
-        };
-        tokio::select! {
-            biased;
-            next = execute_run(&self.shared, &mut self.session, frames, at, &mut self.output) => next,
-            next = watch => next,
+        let mut run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
+        // The run is polled by the same task, so the flag needs no waker.
+        let until_computing = poll_fn(|cx| match run.as_mut().poll(cx) {
+            Poll::Pending if client.is_computing() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        if let Some(next) = until_computing.await {
+            return next;
+        }
+        match select(run, Box::pin(self.stream.reset())).await {
+            Either::Left((next, _)) => next,
+            Either::Right(((), run)) => {
+                client.mark_broken();
+                run.await
+            }
         }
     }
 
@@ -491,7 +496,11 @@ impl Connection {
             match self.stream.try_write(&self.output)? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 sent => {
-                    self.output.advance(sent);
+                    if sent == self.output.len() {
+                        self.output.clear()
+                    } else {
+                        self.output.advance(sent)
+                    }
                     (self.stall_deadline, self.is_not_reading) = (None, false);
                     self.shared.metrics.bytes_out.add(sent as u64);
                 }
@@ -627,14 +636,8 @@ impl Connection {
     }
 
     fn release_buffers(&mut self) {
-        let input = (&mut self.input, &mut self.input_charge);
-        for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
-            if buffer.is_empty() {
-                buffers::release(buffer, charge);
-            } else {
-                buffers::shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
-            }
-        }
+        buffers::release(&mut self.input, &mut self.input_charge);
+        buffers::release(&mut self.output, &mut self.session.output_charge);
     }
 
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {

@@ -348,6 +348,7 @@ impl Executor<'_> {
     }
 
     /// Completes the results of reads with the values of a loader, and tracks their versions.
+    #[inline]
     fn complete_reads(&mut self, reads: &[Read], found: &mut [Result<ReadOk>]) {
         self.complete_uncached(reads, found);
         if let Some(tracking) = &mut self.session.tracking {

@@ -1,7 +1,5 @@
 //! Validates a command, and adds it to the run or queues it for `EXEC`.
 
-use std::mem::take;
-
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_commands::commands::spec::{DataCommand, Permission, Property};
@@ -89,6 +87,7 @@ impl Executor<'_> {
     }
 
     /// Checks arity, connection state, permissions and routing, without parsing the arguments.
+    #[inline(always)]
     pub(super) fn admit(
         &self,
         entry: Option<&'static CommandEntry>,
@@ -247,11 +246,7 @@ impl Executor<'_> {
                         || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
             {
                 run.is_read_only |= !run.is_next_loggable;
-                run.push_read(
-                    row,
-                    reads.iter_mut().map(|(key, part)| self.read(key.clone(), take(part))),
-                    builder,
-                );
+                run.push_read(row, reads, self.session.read_consistency(), builder);
             }
             // A miss ends the run, so no write may follow this read.
             Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {

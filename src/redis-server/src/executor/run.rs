@@ -4,12 +4,14 @@
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
 //! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
 
+use std::mem::take;
+
 use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
-use quorate_node::Read;
+use quorate_node::{Consistency, Read};
 use quorate_state::command::{Command, Get, Txn};
 use quorate_state::map::ValuePart;
 
@@ -118,15 +120,18 @@ impl CommandRun {
     pub(super) fn push_read(
         &mut self,
         row: Option<usize>,
-        reads: impl ExactSizeIterator<Item = Read>,
+        reads: &mut [(Key, ValuePart)],
+        consistency: Consistency,
         builder: ReadReplyBuilder,
     ) {
         self.push_step(row, Step::Read(reads.len(), builder, None));
         if self.writes.is_empty() {
             let capacity = self.capacity.max(reads.len());
-            reads.for_each(|read| add(&mut self.reads, read, capacity));
+            for (key, part) in reads {
+                add(&mut self.reads, Read::new(key.clone(), consistency, take(part)), capacity);
+            }
         } else {
-            self.push_command(logged_read(reads));
+            self.push_command(logged_read(reads.iter_mut().map(|(key, part)| (key.clone(), take(part)))));
             self.needs_replies = true;
         }
     }
@@ -134,7 +139,7 @@ impl CommandRun {
     /// Appends a step that writes. The reads before the first write become logged reads.
     pub(super) fn push_write(&mut self, row: Option<usize>, step: Step, writes: Few<Command>) {
         if !self.reads.is_empty() {
-            let mut reads = std::mem::take(&mut self.reads).into_iter();
+            let mut reads = take(&mut self.reads).into_iter().map(|read| (read.key, read.part));
             for (_, step) in &self.steps {
                 if let Step::Read(count, ..) = step {
                     add(&mut self.writes, logged_read(reads.by_ref().take(*count)), self.capacity);
@@ -197,8 +202,8 @@ fn reserve(total: &mut usize, mut sizes: impl Iterator<Item = usize>) -> bool {
 }
 
 /// Converts the reads of one Redis command to a store command. Several keys are read atomically.
-fn logged_read(reads: impl Iterator<Item = Read>) -> Command {
-    let gets: Few<Command> = reads.map(|Read { key, part, .. }| Command::Get(Get { key, part })).collect();
+fn logged_read(reads: impl Iterator<Item = (Key, ValuePart)>) -> Command {
+    let gets: Few<Command> = reads.map(|(key, part)| Command::Get(Get { key, part })).collect();
     match gets.into_inner() {
         Ok([get]) => get,
         Err(gets) => Command::Txn(Txn::new(Vec::new(), gets.into_vec())),

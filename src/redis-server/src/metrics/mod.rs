@@ -76,6 +76,7 @@ impl RespMetrics {
         self.row(row).rejected.fetch_add(1, Relaxed);
     }
 
+    #[inline]
     fn row(&self, row: Option<usize>) -> &CommandCounters {
         &self.rows.local().0[row.unwrap_or_else(command_table::rows)]
     }
@@ -102,6 +103,7 @@ impl RespMetrics {
     }
 
     /// Records the latency of a batch of `commands`.
+    #[inline]
     pub(crate) fn record_latency(&self, commands: u64, elapsed: Duration) {
         self.latency.observe(commands, elapsed);
     }
@@ -150,7 +152,7 @@ impl RespMetrics {
 }
 
 fn micros(elapsed: Duration) -> u64 {
-    u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
+    elapsed.as_micros() as u64
 }
 
 #[cfg(test)]

@@ -500,7 +500,7 @@ impl Overlay {
             Plan::Immediate(value) => Ok(value),
             Plan::Read { reads, builder } => {
                 let found = self.read_parts(&reads)?;
-                Ok(builder.build(&self.context, found))
+                Ok(builder.build(&self.context, &mut { found }))
             }
             Plan::Write { commands, builder } => {
                 self.ensure_loaded(commands.iter().flat_map(Command::keys))?;

@@ -210,10 +210,10 @@ fn httl(context: &Context, args: &[Bytes], in_unit: fn(u64, u64) -> u64) -> Plan
         Err(error) => return plan_error(context, name, error),
     };
     let part = ValuePart::Call(call.clone());
-    let builder = ReadReplyBuilder::new(move |context, mut found| {
-        let Some(found) = found.pop() else { return unexpected_reply() };
+    let builder = ReadReplyBuilder::new(move |context, found| {
+        let Some(found) = found.first_mut() else { return unexpected_reply() };
         let time_ms = found.time_ms;
-        let reply = match found.entry {
+        let reply = match found.entry.take() {
             Some(entry) => entry.call_reply(&call).ok(),
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
         };

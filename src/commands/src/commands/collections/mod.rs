@@ -107,7 +107,7 @@ fn plan_read(
 ) -> Plan {
     let part = ValuePart::Call(call.clone());
     let builder =
-        ReadReplyBuilder::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
+        ReadReplyBuilder::new(move |_, found| match found.first_mut().and_then(|found| found.entry.take()) {
             Some(entry) => entry.call_reply(&call).map_or_else(|_| unexpected_reply(), to_value),
             None => call
                 .execute_read(None, &mut ReplyBudget::default())

@@ -99,7 +99,12 @@ pub(super) fn read_sets(
             Some(set) if kind.accepts_operand(&set) => Ok(set),
             Some(_) => Err(wrong_type()),
         };
-        found.into_iter().map(set).collect::<Result<_, _>>().map_or_else(|error| error, to_reply)
+        found
+            .iter_mut()
+            .map(std::mem::take)
+            .map(set)
+            .collect::<Result<_, _>>()
+            .map_or_else(|error| error, to_reply)
     });
     Ok(Plan::read(keys(context, args)?, ValuePart::Full, builder))
 }

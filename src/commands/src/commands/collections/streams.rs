@@ -325,7 +325,7 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
     let builder = ReadReplyBuilder::new(move |context, results| {
         let (mut found, mut budget) = (Vec::new(), ReplyBudget::default());
         for (((key, id), builder), result) in streams.into_iter().zip(builders).zip(results) {
-            let reply = builder.build(context, Few::from([result]));
+            let reply = builder.build(context, std::slice::from_mut(result));
             if let Err(error) = reply.charge(&mut budget) {
                 return Value::err(error);
             }

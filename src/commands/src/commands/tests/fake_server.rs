@@ -84,7 +84,7 @@ impl Server {
                 let time_ms = self.map.time_ms();
                 let found =
                     reads.iter().map(|(key, part)| ReadResult { entry: self.entry(key, part), time_ms });
-                builder.build(&context, found.collect())
+                builder.build(&context, &mut found.collect::<Vec<_>>())
             }
             Plan::Write { commands, builder } => {
                 let applied = commands.iter().map(|command| self.apply_command(command)).collect();

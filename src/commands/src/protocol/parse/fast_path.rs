@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 
 use super::{Frame, LINE_END, Limits};
@@ -30,8 +30,16 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
         }
         ranges.push(start..start + len);
     }
-    let command = buffer.split_to(at).freeze();
-    Some(ranges.iter().map(|range| command.slice(range.clone())).collect())
+    let (last, others) = ranges.split_last()?;
+    let (mut command, mut frame) = (buffer.split_to(at).freeze(), Frame::with_capacity(count));
+    for range in others {
+        frame.push(command.slice(range.clone()));
+    }
+    // The last argument takes over the command's reference to the buffer.
+    command.truncate(last.end);
+    command.advance(last.start);
+    frame.push(command);
+    Some(frame)
 }
 
 /// Returns the number on the line that begins at `at` with `kind`, and where the next line begins.
