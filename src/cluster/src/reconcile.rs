@@ -152,8 +152,9 @@ impl Reconciler {
             }
             return;
         }
-        let close = |node: &NodeId| meta.status().lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
-        let caught_up = learners.into_iter().filter(close).collect();
+        let mut replicas = meta.status().view(false).replicas;
+        replicas.retain(|replica| replica.matched.is_some() && replica.lag <= CAUGHT_UP_LAG);
+        let caught_up = &learners & &replicas.iter().map(|replica| replica.node).collect();
         let nodes = self.rebalancer.placed_nodes(metadata, |_| true);
         self.change_meta_voters(
             meta,

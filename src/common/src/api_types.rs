@@ -358,6 +358,14 @@ pub struct GroupView {
     pub digest: Option<String>,
 }
 
+impl GroupView {
+    /// Returns the voters that acknowledged a recent heartbeat. Only a leader's view has any.
+    pub fn healthy_voters(&self) -> impl Iterator<Item = NodeId> {
+        let healthy = self.replicas.iter().filter(|replica| replica.healthy).map(|replica| replica.node);
+        healthy.filter(|node| self.summary.voters.contains(node))
+    }
+}
+
 /// The replication progress of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -370,6 +378,9 @@ pub struct ReplicaView {
     pub lag: u64,
     /// Whether the replica acknowledged a recent heartbeat.
     pub healthy: bool,
+    /// The time since the leader sent the newest heartbeat that the replica acknowledged, in ms. `None` if it has
+    /// acknowledged none of this leader.
+    pub acked_ms_ago: Option<u64>,
 }
 
 /// A contiguous range of slots owned by one group.

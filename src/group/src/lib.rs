@@ -101,7 +101,7 @@ pub use simulation_probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
 pub use snapshot::send::SnapshotThrottle;
-pub use status::{ReplicaProgress, ReplicationStatus, Status};
+pub use status::Status;
 pub use watch::blocked_keys::WaitingTime;
 pub use watch::keyspace_events::{EntryEvents, KeyEventFeed};
 pub use watch::{ChangeNotifier, ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};

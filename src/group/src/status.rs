@@ -21,29 +21,6 @@ use crate::manual_repair::pending_deletes;
 use crate::replication::inbound::Inbound;
 use crate::{GroupMetrics, metrics_of};
 
-/// A group's replication status, as seen by its leader.
-#[derive(Debug, Clone)]
-pub struct ReplicationStatus {
-    /// The number of voters.
-    pub voters: usize,
-    /// The number of voters that acknowledged a heartbeat recently, including the leader.
-    pub healthy: usize,
-    /// All replicas except the leader's own.
-    pub replicas: Vec<ReplicaProgress>,
-}
-
-/// One replica's replication status, as seen by its leader.
-#[derive(Debug, Clone)]
-pub struct ReplicaProgress {
-    /// The node of the replica.
-    pub node: NodeId,
-    /// The number of entries by which it lags behind the leader's log.
-    pub lag: u64,
-    /// The time since the leader sent the newest heartbeat that the replica acknowledged. `None` if it has
-    /// acknowledged none under this leadership.
-    pub acked_ago: Option<Duration>,
-}
-
 /// Reports the state of a replica and of its group.
 pub struct Status {
     pub(crate) id: GroupId,
@@ -56,25 +33,6 @@ pub struct Status {
 }
 
 impl Status {
-    /// Returns the state of the group's replicas, or `None` if this node does not lead.
-    pub fn replication_status(&self) -> Option<ReplicationStatus> {
-        let metrics = self.metrics();
-        if !self.leadership.leads() {
-            return None;
-        }
-        let others = self.replicas(&metrics).into_iter().filter(|replica| replica.node != self.node);
-        let replicas = others.map(|replica| ReplicaProgress {
-            node: replica.node,
-            lag: replica.lag,
-            acked_ago: self.acked_ago(&metrics, replica.node),
-        });
-        Some(ReplicationStatus {
-            voters: metrics.membership_config.voter_ids().count(),
-            healthy: self.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len(),
-            replicas: replicas.collect(),
-        })
-    }
-
     /// Returns the voters of the newest configuration.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())
@@ -210,15 +168,6 @@ impl Status {
         metrics.membership_config.voter_ids().filter(healthy).collect()
     }
 
-    /// Returns the number of entries by which a replica lags behind this leader's log. Returns `None` if this
-    /// node does not lead, or does not know how far the replica is.
-    pub fn lag_of(&self, node: NodeId) -> Option<u64> {
-        self.replicas(&self.metrics())
-            .into_iter()
-            .find(|replica| replica.node == node && replica.matched.is_some())
-            .map(|replica| replica.lag)
-    }
-
     /// Returns the group's number, leader, members and number of slots.
     pub fn summary(&self) -> GroupSummary {
         let metrics = self.metrics();
@@ -298,7 +247,8 @@ impl Status {
         let view = |(&node, matched): (&NodeId, &Option<raft_store::types::LogId>)| {
             let matched = matched.map(|id| id.index);
             let healthy = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
-            ReplicaView { node, matched, lag: last - matched.unwrap_or(0).min(last), healthy }
+            let acked_ms_ago = self.acked_ago(metrics, node).map(|ago| ago.as_millis() as u64);
+            ReplicaView { node, matched, lag: last - matched.unwrap_or(0).min(last), healthy, acked_ms_ago }
         };
         replication.iter().map(view).collect()
     }

@@ -131,9 +131,9 @@ fn quorum(groups: &[GroupView]) -> Vec<Finding> {
     let mut check = Check::new("quorum");
     for group in groups.iter().filter(|group| group.summary.leader.is_some()) {
         let voters = &group.summary.voters;
-        let healthy = |node: &u64| group.replicas.iter().any(|r| r.node == *node && r.healthy);
-        let healthy_count = voters.iter().filter(|node| healthy(node)).count();
-        let missing: Vec<&u64> = voters.iter().filter(|node| !healthy(node)).collect();
+        let healthy_count = group.healthy_voters().count();
+        let missing: Vec<&u64> =
+            voters.iter().filter(|&&node| group.healthy_voters().all(|up| up != node)).collect();
         if voters.len() > 1 && healthy_count <= voters.len() / 2 + 1 && !missing.is_empty() {
             let detail = format!(
                 "group {}: {healthy_count} of {} voters are healthy; one more failure stops the group",

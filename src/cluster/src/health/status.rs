@@ -157,18 +157,13 @@ impl Status {
     /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
     pub(crate) async fn group_view(&self, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
-        let led = self
-            .admin
-            .call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within())
-            .await;
-        let mut view = match (led, self.storage.replicas.get(group)) {
+        let led = self.admin.call_leader(group, &AdminRequest::LedGroup { group, digest }, within()).await;
+        let mut view: GroupView = match (led, self.storage.replicas.get(group)) {
             (Ok(view), _) => return Ok(view),
             (Err(_), Some(own)) => own.status().view(digest),
             (Err(_), None) => {
-                let any = self
-                    .admin
-                    .call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within())
-                    .await;
+                let any =
+                    self.admin.call_leader(group, &AdminRequest::Group { group, digest }, within()).await;
                 any.map_err(Error::without_outcome)?
             }
         };
@@ -182,16 +177,11 @@ impl Status {
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
         let nodes = nodes?;
         let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
-        let led = |group: &&GroupSummary| group.leader.is_some();
+        let led = groups.iter().filter(|group| group.leader.is_some());
         let health = HealthView {
             nodes_up: nodes.iter().filter(|node| node.is_up()).count() as u32,
-            groups_ok: groups.iter().filter(led).count() as u32,
-            slots_served: groups
-                .iter()
-                .filter(led)
-                .filter(|group| group.id != META_GROUP)
-                .map(|group| group.slots)
-                .sum(),
+            groups_ok: led.clone().count() as u32,
+            slots_served: led.filter(|group| group.id != META_GROUP).map(|group| group.slots).sum(),
         };
         Ok(ClusterView {
             cluster_id: metadata.cluster_id.clone(),
@@ -361,8 +351,7 @@ fn seen(health: Health) -> LivenessView {
 /// Describes a group from the metadata alone, for when no replica is reachable.
 fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -> GroupView {
     let voters = metadata.groups.get(&group).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default();
-    let owned = metadata.slots.iter().filter(|range| range.group == group);
-    let slots = owned.map(|range| u32::from(range.last - range.first) + 1).sum();
+    let slots = metadata.table().slots_of(group).len() as u32;
     let summary = GroupSummary { id: group, voters, slots, ..GroupSummary::default() };
     GroupView { summary, seen_by, ..GroupView::default() }
 }

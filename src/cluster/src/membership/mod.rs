@@ -20,7 +20,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::VOTER_ACKED_WITHIN;
-use quorate_group::{ChangeError, Group, LeadershipProof};
+use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
 use quorate_node::errors::{conflict, invalid_value};
@@ -247,10 +247,7 @@ impl Membership {
     async fn record_replicas(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership. The membership is then at least as new as the
         // metadata, so the compare-and-set cannot undo a later change.
-        let (mut metadata, version) = self.metadata.read().await?;
-        let confirmed =
-            group.reads().confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT).await;
-        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        let (mut metadata, version) = self.metadata.read_as_leader(group).await?;
         if let Some(replicas) = corrected(&metadata, group) {
             metadata.groups.insert(group.id(), replicas);
             self.metadata.write(&metadata, Condition::Version(version)).await?;
@@ -423,10 +420,7 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
     if !voters.contains(&node) {
         return Ok(());
     }
-    let healthy = |voter: &&NodeId| {
-        **voter != node && view.replicas.iter().any(|replica| replica.node == **voter && replica.healthy)
-    };
-    let (rest, healthy) = (voters.len() - 1, voters.iter().filter(healthy).count());
+    let (rest, healthy) = (voters.len() - 1, view.healthy_voters().filter(|&voter| voter != node).count());
     if rest > 0 && healthy > rest / 2 {
         return Ok(());
     }

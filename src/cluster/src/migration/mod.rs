@@ -16,7 +16,7 @@ use quorate_base::GroupId;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Group, LeadershipProof};
+use quorate_group::Group;
 use quorate_node::Node;
 use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
@@ -178,8 +178,7 @@ impl Migration {
                 "the group is already migrating slots",
             ));
         };
-        let requested: SlotSet =
-            spans.iter().flat_map(|&(first, last)| first..=last.min(SLOTS - 1)).collect();
+        let requested: SlotSet = spans.iter().map(|&(first, last)| (first, last.min(SLOTS - 1))).collect();
         // Some slots may have moved already without the table showing it.
         let slots = requested.intersection(replica.map().read().owned().1);
         if slots.is_empty() {
@@ -219,14 +218,10 @@ impl Migration {
     async fn record_slots(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership, so that the ownership is at least as new. Otherwise
         // a slot that has since moved could be recorded for the wrong group.
-        let (mut metadata, version) = self.metadata.read().await?;
-        let confirmed =
-            group.reads().confirm(LeadershipProof::Quorum, Instant::now() + ADMIN_RPC_TIMEOUT).await;
-        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        let (mut metadata, version) = self.metadata.read_as_leader(group).await?;
         let (epoch, owned) = {
             let map = group.map().read();
-            let (epoch, owned) = map.owned();
-            (epoch, owned.clone())
+            (map.owned().0, map.owned().1.clone())
         };
         if epoch > 0 && metadata.record_owned_slots(group.id(), epoch, &owned) {
             self.metadata.write(&metadata, Condition::Version(version)).await?;

@@ -241,10 +241,8 @@ impl ReceiveWorker {
             return;
         }
         let store = self.store.clone();
-        match blocking::run(move || store.sweep()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(group = self.group, %error, "a broken snapshot was not removed"),
-            Err(error) => tracing::warn!(group = self.group, %error, "a broken snapshot was not removed"),
+        if let Err(error) = async { anyhow::Ok(blocking::run(move || store.sweep()).await??) }.await {
+            tracing::warn!(group = self.group, %error, "a broken snapshot was not removed");
         }
     }
 }

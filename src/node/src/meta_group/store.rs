@@ -6,7 +6,7 @@ use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Batch, GroupQuery};
+use quorate_group::{Batch, Group, GroupQuery, LeadershipProof};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 use serde::Serialize;
@@ -71,6 +71,13 @@ impl MetadataStore {
         let entry =
             entry.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the cluster is being formed"))?;
         Ok((parse(&entry)?, entry.version))
+    }
+
+    /// Like [`Self::read`], and then confirms that this node leads `group`.
+    pub async fn read_as_leader(&self, group: &Group) -> Result<(ClusterMetadata, u64)> {
+        let read = self.read().await?;
+        let confirmed = group.reads().confirm(LeadershipProof::Quorum, Instant::now() + META_TIMEOUT).await;
+        confirmed.map(|_| read).map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))
     }
 
     pub(super) async fn read_entry(&self, key: Key) -> Result<Option<Entry>> {

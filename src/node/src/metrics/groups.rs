@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::GroupView;
+use quorate_common::api_types::{GroupView, ReplicaView};
 use quorate_common::metrics::Scrape;
-use quorate_group::{AppendTimes, Group, ReplicationStatus};
+use quorate_group::{AppendTimes, Group};
 use quorate_state::map::MapStats;
 
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
@@ -78,30 +78,28 @@ fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
 
 /// Reports the progress of the replicas of groups led here. Only a leader knows it.
 fn replication(groups: &[Arc<Group>], scrape: &mut Scrape) {
-    let led: Vec<(GroupId, ReplicationStatus)> =
-        groups.iter().filter_map(|group| Some((group.id(), group.status().replication_status()?))).collect();
-    let voters = led.iter().map(|(group, status)| (group, status.voters));
+    let led: Vec<GroupView> =
+        groups.iter().filter(|group| group.leads()).map(|group| group.status().view(false)).collect();
+    let voters = led.iter().map(|view| (view.summary.id, view.summary.voters.len()));
     scrape.gauge("quorate_group_voters", "Number of voters, reported by the leader.").by("group", voters);
-    let healthy = led.iter().map(|(group, status)| (group, status.healthy));
+    let healthy = led.iter().map(|view| (view.summary.id, view.healthy_voters().count()));
     let help = "Voters that recently acknowledged a heartbeat, reported by the leader.";
     scrape.gauge("quorate_group_voters_healthy", help).by("group", healthy);
 
-    let help = "Entries by which a replica lags behind its leader's log.";
-    let mut lags = scrape.gauge("quorate_group_replica_lag_entries", help);
-    for (group, status) in &led {
-        for replica in &status.replicas {
-            lags.sample(&[("group", group), ("peer", &replica.node)], replica.lag);
-        }
-    }
-    let help = "Time since the leader sent the newest heartbeat that the replica acknowledged.";
-    let mut ages = scrape.gauge("quorate_group_replica_ack_age_seconds", help);
-    for (group, status) in &led {
-        for replica in &status.replicas {
-            if let Some(age) = replica.acked_ago {
-                ages.sample(&[("group", group), ("peer", &replica.node)], age);
+    let mut gauge = |name, help, value: fn(&ReplicaView) -> Option<f64>| {
+        let mut family = scrape.gauge(name, help);
+        for view in &led {
+            for replica in view.replicas.iter().filter(|replica| replica.node != view.seen_by) {
+                if let Some(value) = value(replica) {
+                    family.sample(&[("group", &view.summary.id), ("peer", &replica.node)], value);
+                }
             }
         }
-    }
+    };
+    let help = "Entries by which a replica lags behind its leader's log.";
+    gauge("quorate_group_replica_lag_entries", help, |replica| Some(replica.lag as f64));
+    let help = "Time since the leader sent the newest heartbeat that the replica acknowledged.";
+    gauge("quorate_group_replica_ack_age_seconds", help, |replica| Some(replica.acked_ms_ago? as f64 / 1e3));
 }
 
 pub(super) fn followers(times: &AppendTimes, scrape: &mut Scrape) {

@@ -61,7 +61,7 @@ impl Requests {
             let parts = self.reader.plan_query(QueryRange::all(scope));
             let parts = parts.map_err(|error| Error::not_applied(error.kind, error.detail))?;
             let parts = parts.groups.into_iter().map(|(group, slots)| {
-                let slots: SlotSet = slots.into_iter().flat_map(|(first, last)| first..=last).collect();
+                let slots = SlotSet::from_iter(slots);
                 (group, slots.intersection(left))
             });
             let parts = parts.filter(|(_, slots)| !slots.is_empty());

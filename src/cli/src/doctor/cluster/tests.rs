@@ -23,7 +23,8 @@ fn node(id: u64) -> NodeView {
 }
 
 fn group(id: u32) -> GroupView {
-    let replica = |node| ReplicaView { node, matched: Some(90), lag: 10, healthy: true };
+    let replica =
+        |node| ReplicaView { node, matched: Some(90), lag: 10, healthy: true, acked_ms_ago: Some(1) };
     let slots = if id == 0 { 0 } else { u32::from(SLOTS) };
     let summary = GroupSummary {
         id,
