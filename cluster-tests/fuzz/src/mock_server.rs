@@ -80,11 +80,11 @@ impl Server {
             Plan::Read { reads, builder: shape } => {
                 assert!(!reads.is_empty(), "read plan without keys");
                 let time_ms = self.apply(&[]).time_ms;
-                let found = reads
+                let mut found: Vec<ReadResult> = reads
                     .iter()
                     .map(|(key, part)| ReadResult { entry: self.entry(key, part), time_ms })
                     .collect();
-                shape.build(&context, found)
+                shape.build(&context, &mut found)
             }
             Plan::Write { commands, builder: shape } => {
                 assert!(!commands.is_empty(), "write plan without commands");

@@ -131,7 +131,7 @@ fn planners_do_not_panic_on_any_argument_count() {
 fn scan_options_are_parsed() {
     let scan = |line: &str| match plan(line) {
         Plan::Keyspace(KeyspaceOp::Scan(scan)) => scan,
-        other => panic!("{other:?}"),
+        _ => panic!("{line} is no scan"),
     };
     let plain = scan("SCAN 0");
     assert_eq!((plain.cursor, plain.limit, plain.pattern), (0, 10, None));
