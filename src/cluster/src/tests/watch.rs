@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use quorate_base::codec::put_varint;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::config::read_consistency::Consistency;
@@ -247,4 +249,22 @@ async fn watcher_is_reset_if_a_removed_group_loses_changes() {
     };
     let (copy, stored) = watched_while(&cluster, watch_around, disturb).await;
     assert_eq!(copy.values, stored, "after {} resets", copy.resets);
+}
+
+/// Found by the nemesis with seed 13782644963189245832, where a watcher resumed on a lagging node during a rolling restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_does_not_move_the_cursor_back_in_another_group() {
+    let mut cluster = TestCluster::of(1, |config| config.groups = 2).await;
+    cluster.at(1).storage().replicas.get(2).unwrap().snapshots().take(within(LONG)).await.unwrap();
+    cluster.stop(1).await;
+    cluster.restart(1).await;
+    let mut watcher = cluster.at(1).watches().watch(everything(), None);
+    watcher.begin().await;
+    // After its header, the cursor is far ahead in group 1. It is at the start of group 2, which has been compacted.
+    let mut ahead = BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap()[..5].to_vec();
+    [1, 1 << 62, 0].into_iter().for_each(|number| put_varint(&mut ahead, number));
+    let cursor = BASE64_URL_SAFE_NO_PAD.encode(&ahead).parse().unwrap();
+    let mut watcher = cluster.at(1).watches().watch(everything(), Some(cursor));
+    assert!(matches!(timeout(LONG, watcher.next()).await, Ok(WatchEvent::Reset)));
+    assert!(BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap().starts_with(&ahead));
 }

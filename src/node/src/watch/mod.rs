@@ -387,7 +387,11 @@ impl Watcher {
                         self.next_cursor = Some(merger.cursor.clone());
                     }
                     Ok(None) => {
-                        (self.cursor, self.has_missed) = (Some(start.clone()), true);
+                        // This node may lag behind the cursor in other groups, whose changes must not be repeated.
+                        let cursor = self.cursor.get_or_insert_default();
+                        cursor.retain(|group| start.groups().any(|known| known == group));
+                        cursor.advance_all(start);
+                        self.has_missed = true;
                         self.phase = WatchPhase::Live(inbox.clone());
                     }
                     Err(_) => sleep(ROUTE_PAUSE).await,
