@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use quorate_common::config::Config;
@@ -214,6 +214,30 @@ async fn restore_keeps_database_numbers_that_are_free() {
     }
 }
 
+/// Flips a bit behind the header.
+fn corrupt_only_backup(dir: &Path) -> PathBuf {
+    let file = fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
+    let mut bytes = fs::read(&file).unwrap();
+    let last = bytes.len() - 40;
+    bytes[last] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    file
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn schedule_replaces_a_corrupt_full_backup() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    fill(&cluster).await;
+    text(&cluster, &["backup", "create", location], b"");
+    corrupt_only_backup(dir.path());
+    text(&cluster, &["backup", "schedule", location, "--every=1h", "--keep=1d", "--full-every=1d"], b"");
+    let last = async || cluster.client(0).get("/v1/backup/schedule").await.json(200)["last_ms"].as_u64();
+    eventually("a backup is taken", last).await;
+    let output = text(&cluster, &["backup", "verify", location], b"");
+    assert!(output.contains("-full-") && output.ends_with("is intact: 508 keys\n"), "{output}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_backup_restores_nothing() {
     let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
@@ -221,11 +245,7 @@ async fn corrupt_backup_restores_nothing() {
     let mut redis = fill(&cluster).await;
     text(&cluster, &["backup", "create", location], b"");
     redis.call("flushall").await;
-    let file = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
-    let mut bytes = fs::read(&file).unwrap();
-    let last = bytes.len() - 40;
-    bytes[last] ^= 1;
-    fs::write(&file, bytes).unwrap();
+    let file = corrupt_only_backup(dir.path());
     for command in ["verify", "restore"] {
         let refused = run(&cluster, &["backup", command, location], b"");
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();

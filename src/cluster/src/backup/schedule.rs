@@ -59,11 +59,22 @@ impl Backups {
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
         // A directory that does not exist yet contains no backups.
         let all = destination.list().await.unwrap_or_default();
-        let full =
-            all.iter().rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
-        let since = full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
+        let since = destination
+            .base_for_increment(all, &cluster_id, wall_ms().saturating_sub(schedule.full_every_ms))
+            .await;
+        let since = match since {
+            Ok(since) => since,
+            Err(error) => {
+                let detail =
+                    one_line(&format!("the last full backup cannot be used, so a new one is taken: {error}"));
+                let operation = self.operations.create("backup", None, None);
+                tracing::error!("{detail}");
+                self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, detail))).await;
+                None
+            }
+        };
         let backup_stream =
-            self.start(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+            self.start(since.map(|full| full.head), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
