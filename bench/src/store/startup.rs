@@ -71,9 +71,7 @@ impl Tail {
     pub(crate) fn of_group(self, groups: GroupId, snapshot_bytes: u64, keys: u64) -> (u64, u64) {
         match self {
             Self::Bytes(bytes) => (bytes / u64::from(groups), u64::MAX),
-            Self::Due => {
-                ((snapshot_bytes / 2).clamp(SNAPSHOT_LOG, 4 * SNAPSHOT_LOG), SNAPSHOT_CHANGES.max(keys / 4))
-            }
+            Self::Due => (snapshot_bytes.max(SNAPSHOT_LOG), SNAPSHOT_CHANGES.max(keys)),
         }
     }
 }

@@ -187,6 +187,8 @@ pub const SCAN_BYTES_MAX: usize = 8 << 20;
 /// of two: the database stores two chunks in a slot of 2^n or 3 × 2^n bytes, and two chunks that do not
 /// compress just fit into one.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
+/// The bytes of a string that a preview shows.
+pub const PREVIEW_BYTES: usize = 128;
 /// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk is
 /// a header with the invalidations. Large values span several chunks.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);

@@ -96,6 +96,9 @@ pub trait ApplyObserver: Send + Sync {
 
     /// Called with the keys of the `Get` commands of one log entry, and the map after that entry.
     fn on_reads(&self, _log_id: &LogId, _keys: &[Key], _map: &TtlMap) {}
+
+    /// Called with the id of a `Verify` command, and the map after its entry.
+    fn on_verify(&self, _log_id: &LogId, _id: u64, _map: &TtlMap) {}
 }
 
 fn collect_read_keys(command: &Command, keys: &mut Vec<Key>) {
@@ -221,16 +224,22 @@ impl GroupStateMachine {
         map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();
         let mut read_keys = self.observer.wants_reads(&log_id).then(Vec::new);
+        let mut checks = Vec::new();
         let replies = catch_apply_panic(self.group, |tracker| {
             map.apply_observed(packed, |command| {
                 tracker.record(log_id, command);
-                if let (Some(keys), Some((_, command))) = (&mut read_keys, command) {
-                    collect_read_keys(command, keys);
+                match (command, &mut read_keys) {
+                    (Some((_, Command::Verify(verify))), _) => checks.push(verify.id),
+                    (Some((_, command)), Some(keys)) => collect_read_keys(command, keys),
+                    _ => {}
                 }
             })
         })?;
         if let Some(keys) = &read_keys {
             self.observer.on_reads(&log_id, keys, &map);
+        }
+        for id in checks {
+            self.observer.on_verify(&log_id, id, &map);
         }
         let (dropped, events) = (map.take_dropped(), map.events().take());
         if replies.is_ok() {

@@ -288,6 +288,18 @@ impl SharedLog {
         self.memory().view.groups.get(&group).map(|view| view.stats()).unwrap_or_default()
     }
 
+    /// Changes [`WalOptions::cache_bytes`]. The cache shrinks after the next write.
+    pub fn set_cache_bytes(&self, bytes: u64) {
+        self.memory().cache_bytes = Some(bytes);
+    }
+
+    /// Keeps up to `bytes` of obsolete segments for reuse. A log that will grow again then need not fill new ones with zeros.
+    pub fn set_spare_bytes(&self, bytes: u64) {
+        let supply = &self.inner.shared.supply;
+        supply.state.lock().spare_bytes = Some(bytes);
+        supply.work.notify_one();
+    }
+
     /// Returns the statistics of the whole log.
     pub fn stats(&self) -> WalStats {
         let memory = self.memory();

@@ -49,6 +49,8 @@ pub(crate) struct PreallocatorState {
     pub(crate) ready: Option<Arc<dyn DiskFile>>,
     /// The segments to remove: at most as many as the log had.
     pub(crate) retired: VecDeque<Retired>,
+    /// A new limit on the size of the spare segments.
+    pub(crate) spare_bytes: Option<u64>,
     /// Why the requested segment does not fit on the disk.
     disk_full_reason: Option<String>,
     /// Why the requested segment could not be created, if not because of a full disk.

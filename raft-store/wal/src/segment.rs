@@ -38,6 +38,8 @@ pub(crate) struct SegmentPool {
     /// The file count, excluding the next segment, below which more than one obsolete segment is kept for
     /// recycling. One is always allowed.
     files_max: usize,
+    /// The number of spares that are kept even above `files_max`.
+    spares_wanted: usize,
     spares: Vec<String>,
 }
 
@@ -55,7 +57,7 @@ impl SegmentPool {
     /// Creates the pool of a log with this `salt`. `spares` are the files that an earlier process left.
     pub(crate) fn new(disk: Arc<dyn Disk>, salt: u64, spares: Vec<String>, options: &WalOptions) -> Self {
         let WalOptions { segment_bytes, segments_max, .. } = *options;
-        Self { disk, salt, segment_bytes, files_max: segments_max, spares }
+        Self { disk, salt, segment_bytes, files_max: segments_max, spares_wanted: 0, spares }
     }
 
     /// Returns the next segment, of at least `bytes`. It is complete and durable, and contains no batch
@@ -90,6 +92,14 @@ impl SegmentPool {
         }
     }
 
+    /// Keeps up to `bytes` of spares from now on, and removes the surplus.
+    pub(crate) fn keep_spares(&mut self, bytes: u64) {
+        self.spares_wanted = (bytes / self.segment_bytes) as usize;
+        for spare in self.spares.split_off(self.spares.len().min(self.spares_wanted.max(self.files_max))) {
+            self.remove_spare(&spare);
+        }
+    }
+
     fn remove_spare(&self, name: &str) {
         if let Err(error) = self.disk.remove(name) {
             tracing::warn!(file = name, %error, "cannot remove a spare log segment; will retry at the next startup");
@@ -106,7 +116,8 @@ impl SegmentPool {
         let name = segment_name(segment);
         // The log hands out no more handles to this file, so a count of one cannot grow.
         let unread = Arc::strong_count(&file) == 1;
-        let needs_spare = self.spares.is_empty() || in_use + self.spares.len() + 1 < self.files_max;
+        let needs_spare =
+            self.spares.len() < self.spares_wanted.max(1) || in_use + self.spares.len() + 1 < self.files_max;
         if !unread || !needs_spare || file.size()? != self.segment_bytes {
             return remove(&*self.disk, segment);
         }

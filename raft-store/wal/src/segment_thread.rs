@@ -106,6 +106,7 @@ impl SegmentSource for InlineSource {
 enum Job {
     Retire(Retired),
     Prepare(u64, u64),
+    KeepSpares(u64),
 }
 
 struct BackgroundWorker {
@@ -174,6 +175,7 @@ impl BackgroundWorker {
     fn perform(&mut self, job: Job) {
         match job {
             Job::Retire(retired) => self.retire(retired),
+            Job::KeepSpares(bytes) => self.pool.keep_spares(bytes),
             Job::Prepare(segment, bytes) => {
                 let zeros = self.supply.state.lock().zeros;
                 let result = self.pool.prepare(segment, bytes, zeros);
@@ -207,6 +209,7 @@ impl Drop for BackgroundWorker {
 /// Removals come first because they free space. Nothing is preallocated once the log is closing.
 fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
     let requested = state.requested.filter(|&requested| last_attempt != Some(requested) && !state.closing);
-    let retired = state.retired.pop_front().map(Job::Retire);
-    retired.or(requested.map(|(segment, bytes)| Job::Prepare(segment, bytes)))
+    let removal =
+        state.spare_bytes.take().map(Job::KeepSpares).or_else(|| state.retired.pop_front().map(Job::Retire));
+    removal.or(requested.map(|(segment, bytes)| Job::Prepare(segment, bytes)))
 }

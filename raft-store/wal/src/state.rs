@@ -32,6 +32,8 @@ pub(crate) fn closed() -> io::Error {
 #[derive(Default)]
 pub(crate) struct WalState {
     pub(crate) view: View,
+    /// Replaces the size of the cache in the options.
+    pub(crate) cache_bytes: Option<u64>,
     pub(crate) index: Index,
     pub(crate) boot: Boot,
     /// The open segments, oldest first.
@@ -212,7 +214,8 @@ impl WalState {
 
     /// Evicts durable entries that exceed the cache limits. The caller drops them after releasing the lock.
     pub(crate) fn evict(&mut self, limits: CacheLimits) -> Vec<Cached> {
-        self.view.evict(limits, self.durable)
+        let bytes_max = self.cache_bytes.unwrap_or(limits.bytes_max);
+        self.view.evict(CacheLimits { bytes_max, ..limits }, self.durable)
     }
 
     /// Returns whether the writer has work: new operations, or stalled ones to retry.

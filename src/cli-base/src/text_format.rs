@@ -1,5 +1,7 @@
 //! Formatting of text tables and human-readable numbers.
 
+pub use quorate_common::config::units::{format_bytes, format_usage};
+
 const GAP: usize = 2;
 
 /// Returns the count and the noun, which must have a regular plural: `1 key`, `2 keys`.
@@ -52,33 +54,6 @@ impl Table {
         }
         line.trim_end().to_owned() + "\n"
     }
-}
-
-/// Formats a number of bytes with a unit and about three digits: `512B`, `3.1G`.
-pub fn format_bytes(bytes: u64) -> String {
-    let (number, unit) = scaled(bytes);
-    format!("{number}{unit}")
-}
-
-/// Formats a number of bytes with its limit: `3.1/8.0G`, or `12.0M/8.0G` if the units differ.
-pub fn format_usage(bytes: u64, max: u64) -> String {
-    let ((number, unit), (number_max, unit_max)) = (scaled(bytes), scaled(max));
-    let unit = if unit == unit_max { "" } else { unit };
-    format!("{number}{unit}/{number_max}{unit_max}")
-}
-
-fn scaled(bytes: u64) -> (String, &'static str) {
-    const UNITS: [&str; 6] = ["B", "K", "M", "G", "T", "P"];
-    if bytes < 1024 {
-        return (bytes.to_string(), UNITS[0]);
-    }
-    let (mut tenths, mut unit) = (u128::from(bytes) * 10, 0);
-    // Takes larger units until the number, rounded to a tenth, is below 1024.
-    while tenths >= 10_235 && unit + 1 < UNITS.len() {
-        tenths = (tenths + 512) / 1024;
-        unit += 1;
-    }
-    (format!("{}.{}", tenths / 10, tenths % 10), UNITS[unit])
 }
 
 /// Formats a list of ids: `1,2,3`.

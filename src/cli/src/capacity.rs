@@ -30,8 +30,8 @@ const FRAGMENTATION_PERCENT: u64 = 5;
 /// The memory limit should exceed the usage by the usage divided by this, as headroom for pages that are
 /// copied during a snapshot or a backup.
 const HEADROOM_DIVISOR: u64 = 4;
-/// Disk bytes per byte of keys and values: the current snapshot, the next one, and headroom.
-const DISK_FACTOR: u64 = 3;
+/// Disk bytes per byte of keys and values: the current snapshot, the next one, the log between them, and the log of a repair.
+const DISK_FACTOR: u64 = 4;
 const LOG_BYTES: u64 = 512 << 20;
 /// Cluster-wide CPU time per write, in µs: a fixed cost, and a cost per replica.
 const WRITE_US: [u64; 2] = [30, 30];

@@ -35,9 +35,11 @@ pub(crate) struct Sources {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ConfigCommand {
+    #[command(flatten)]
+    Online(crate::online_config::OnlineCommand),
     /// Validate the file, environment and flags as `serve` would; exits with code 2 if they are invalid
     Validate(Sources),
-    /// Show every setting, its value and where that came from; `--output raw` writes a configuration file
+    /// Show the settings with which a node would start, and their sources; `--output raw` writes a configuration file
     Dump(Sources),
 }
 
@@ -92,20 +94,17 @@ fn invalid_config(detail: String) -> Failure {
     Failure::usage("Invalid configuration", detail)
 }
 
-pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Failure> {
-    for warning in environment_warnings() {
-        warn(&warning);
-    }
-    let text = match command {
-        ConfigCommand::Validate(sources) => {
-            let (settings, _) = sources.settings()?;
-            security(&settings)?;
-            valid(output.format, settings.node.id)
-        }
-        // `config dump` also shows inconsistent settings, because the user needs them to fix the error.
-        ConfigCommand::Dump(sources) => dump(output.format, &sources.read()?.1),
-    };
-    Ok(output.line(&text)?)
+pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Failure> {
+    environment_warnings().iter().for_each(|warning| warn(warning));
+    let (settings, _) = sources.settings()?;
+    security(&settings)?;
+    Ok(output.line(&valid(output.format, settings.node.id))?)
+}
+
+/// Also shows inconsistent settings, because the user needs them to fix the error.
+pub(crate) fn show_own(sources: &Sources, mut output: Output) -> Result<(), Failure> {
+    environment_warnings().iter().for_each(|warning| warn(warning));
+    Ok(output.line(&dump(output.format, &sources.read()?.1))?)
 }
 
 fn valid(format: Format, id: u64) -> String {

@@ -103,7 +103,11 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
         GroupCommand::Remove { group, yes } => remove(session, group, yes).await,
         GroupCommand::AddVoter { group, node } => {
             let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
-            operation::run(&mut session, OperationStart::post(path, body, Subject::Group(group))).await
+            operation::run_with_progress(
+                &mut session,
+                OperationStart::post(path, body, Subject::Group(group)),
+            )
+            .await
         }
         GroupCommand::RemoveVoter { group, node, yes } => remove_voter(session, group, node, yes).await,
         GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
@@ -220,10 +224,12 @@ mod tests {
             voters: vec![1, 2],
             learners: vec![4],
             slots: 5461,
+            health: None,
         };
         let group = GroupView {
             summary,
             seen_by: 1,
+            joint: Vec::new(),
             log_first: Some(10),
             log_last: Some(99),
             committed: Some(98),
@@ -235,7 +241,7 @@ mod tests {
                 matched: Some(97),
                 lag: 2,
                 healthy: true,
-                acked_ms_ago: Some(1),
+                ..ReplicaView::default()
             }],
             time_ms: Some(0),
             keys: Some(5),

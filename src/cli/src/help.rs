@@ -11,7 +11,7 @@ pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
     ("Backup and migration", &["backup", "import", "export", "mirror"]),
     ("Cluster", &["status", "node", "rebalance", "group", "slots", "operation", "plan"]),
     ("Security", &["token", "tls"]),
-    ("Troubleshooting", &["doctor", "hotkeys", "bigkeys", "slowlog", "log", "repair"]),
+    ("Troubleshooting", &["doctor", "events", "hotkeys", "bigkeys", "slowlog", "log", "repair"]),
     ("Other", &["completion", "man", "openapi", "version"]),
 ];
 
@@ -19,7 +19,8 @@ pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
 const LOCAL: &[&str] = &[
     "serve",
     "demo",
-    "config",
+    "config validate",
+    "config dump",
     "plan",
     "tls",
     "repair",

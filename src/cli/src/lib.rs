@@ -16,6 +16,7 @@ mod cgroup;
 mod config;
 mod demo;
 mod doctor;
+mod events;
 mod examples;
 mod export;
 mod group;
@@ -27,6 +28,7 @@ mod log_filter;
 mod mirror;
 mod namespace;
 mod node;
+mod online_config;
 mod operation;
 mod process_setup;
 mod rebalance;
@@ -53,6 +55,8 @@ use quorate_cli_base::output;
 use quorate_cli_base::output::{Format, Output};
 use quorate_common::config::load::client_variable_warning;
 use quorate_import::backup;
+
+use crate::config::ConfigCommand;
 
 /// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
 #[derive(Debug, Parser)]
@@ -126,15 +130,17 @@ enum Subcommands {
     Log(log_filter::LogCommand),
     /// Show the slow operations of all nodes, with their commands, keys and clients
     Slowlog(slow_log::SlowLogArgs),
+    /// List recent elections, membership changes, repairs and changes of settings
+    Events(events::EventsArgs),
     /// Estimate the memory, disk and CPU needed for a data set and load
     Plan(capacity::PlanArgs),
     /// Check or repair the data directory of a stopped node
     Repair(repair::RepairArgs),
     /// Diagnose a cluster or a local data directory, and suggest remedies
     Doctor(doctor::DoctorArgs),
-    /// Check and show the settings of a node without starting it
+    /// Show and change the settings of a running cluster, or check those of a node without starting it
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(ConfigCommand),
     /// Create and inspect TLS certificates
     #[command(subcommand)]
     Tls(tls::TlsCommand),
@@ -169,7 +175,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Repair(args) => repair::run(&args, output),
         Subcommands::Openapi => version_and_docs::openapi(output),
         Subcommands::Version => version_and_docs::version(output),
-        Subcommands::Config(command) => config::run(&command, output),
+        Subcommands::Config(ConfigCommand::Validate(sources)) => config::validate(&sources, output),
+        Subcommands::Config(ConfigCommand::Dump(sources)) => config::show_own(&sources, output),
+        Subcommands::Config(ConfigCommand::Online(command)) => {
+            run_with_session("config", cli.global, online_config::run, command)
+        }
+        Subcommands::Events(args) => run_with_session("events", cli.global, events::run, args),
         Subcommands::Tls(command) => tls::run(&command, output),
         Subcommands::Completion(args) => version_and_docs::completion(&args, Cli::command(), &mut output),
         Subcommands::Man(args) => version_and_docs::man(&args, help::command(), &mut output),

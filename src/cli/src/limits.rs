@@ -24,6 +24,10 @@ pub const EXPORT_COMMAND_BYTES: usize = 256 << 10;
 /// The default of `--memory-max` is the container's memory limit divided by this number. The rest is for snapshots,
 /// client buffers and the allocator.
 pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;
+/// A process uses up to this percentage of `--memory-max`, plus [`RESIDENT_OVERHEAD_BYTES`].
+pub const RESIDENT_PERCENT: u64 = 125;
+/// The resident memory that does not depend on `--memory-max`.
+pub const RESIDENT_OVERHEAD_BYTES: u64 = 256 << 20;
 /// How often `serve` checks whether its node has become ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `serve` repeats which peers its node is waiting for.

@@ -1,4 +1,4 @@
-//! `quorate node`: lists, adds, drains and removes nodes.
+//! `quorate node`: lists, adds, drains and removes nodes, and tells whether one may stop.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use quorate_cli_base::output::{confirm, needs_confirmation};
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::plural;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeView};
+use quorate_common::health::named;
 use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
@@ -38,6 +39,11 @@ pub(crate) enum NodeCommand {
         /// Failure zone of the node
         #[arg(long, value_name = "NAME", default_value = "")]
         zone: String,
+    },
+    /// Check whether every group keeps its quorum if a node stops now; exits with code 4 if not
+    OkToStop {
+        /// Node id
+        id: NodeId,
     },
     /// Move all replicas off nodes, so that they can be shut down safely
     Drain {
@@ -77,10 +83,26 @@ pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result
         NodeCommand::Add { id, http, peer, zone } => {
             add(session, NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None }).await
         }
+        NodeCommand::OkToStop { id } => ok_to_stop(session, id).await,
         NodeCommand::Drain { ids, undo } => drain(&mut session, &ids, !undo).await,
         NodeCommand::Remove { ids, drain, yes } => remove(session, &ids, drain, yes).await,
         NodeCommand::ScaleDown { keep, yes } => scale_down(session, &keep, yes).await,
     }
+}
+
+async fn ok_to_stop(mut session: ApiSession, id: NodeId) -> Result<(), Failure> {
+    let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+    find(&cluster, id)?;
+    let groups = cluster.groups_needing(id);
+    if groups.is_empty() {
+        return Ok(session
+            .output
+            .result(&format!("node {id} may stop"), &json!({ "node": id, "ok_to_stop": true }))?);
+    }
+    let detail =
+        format!("without it, {} would have no quorum of voters that are caught up", named("group", &groups));
+    Err(Failure::new(Exit::Conflict, format!("Node {id} must not stop now"), detail)
+        .suggest_command("status"))
 }
 
 async fn scale_down(mut session: ApiSession, keep: &[String], yes: bool) -> Result<(), Failure> {
@@ -143,7 +165,9 @@ async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failu
             return Ok(());
         }
         progress.counter.set_remaining(remaining as u64);
-        if !wait.keep_waiting(&format!("{} left", plural(remaining, "replica"))) {
+        let (transfers, heartbeats) = operation::running_transfers(session).await;
+        progress.counter.set_detail(&transfers);
+        if !wait.keep_waiting(&format!("{remaining} {heartbeats}")) {
             let detail = format!(
                 "{} left; the moves continue as other nodes have capacity",
                 plural(remaining, "replica")
@@ -204,11 +228,15 @@ fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
     Failure { detail, outcome: failure.outcome.filter(|outcome| *outcome != Outcome::NotApplied), ..failure }
 }
 
-fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
-    let node = cluster.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
+fn find(cluster: &ClusterView, id: NodeId) -> Result<&NodeView, Failure> {
+    cluster.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))
             .suggest_command("node list")
-    })?;
+    })
+}
+
+fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
+    let node = find(cluster, id)?;
     let of_node = |group: &&GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
     let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
     Ok(format!(

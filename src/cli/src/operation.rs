@@ -11,9 +11,10 @@ use quorate_cli_base::error::{Exit, Failure, Subject};
 use quorate_cli_base::output::Format;
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::{Table, format_optional};
-use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::api_types::{ClusterView, Operation, OperationState};
 use quorate_util::clock::wall_ms;
 use quorate_util::outcome::Outcome;
+use serde_json::json;
 use tokio::time::sleep;
 
 const OPERATIONS: &str = "/v1/operations";
@@ -100,25 +101,65 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
 /// Starts an operation and lets the server wait for its result, because the serving node may be the one that
 /// leaves the cluster, and then cannot be polled.
 pub(crate) async fn run(session: &mut ApiSession, start: OperationStart) -> Result<(), Failure> {
-    follow(session, start, None).await
+    let operation = follow(session, start, "waiting", SERVER_WAIT_MAX).await?;
+    report(session, &operation)
 }
 
-/// Starts an operation that migrates slots, and shows its progress.
+/// Starts an operation that moves data, and shows its progress.
 pub(crate) async fn run_with_progress(
     session: &mut ApiSession,
     start: OperationStart,
 ) -> Result<(), Failure> {
-    let progress = Progress::start(session.output.format, "migrating", Unit::Slots);
-    follow(session, start, Some(progress)).await
+    let operation = follow(session, start, "migrating", PROGRESS_AFTER).await?;
+    report(session, &operation)
 }
 
+/// Starts an operation, shows its progress as `phase`, and prints nothing if it succeeds.
+pub(crate) async fn run_quietly(
+    session: &mut ApiSession,
+    start: OperationStart,
+    phase: &'static str,
+) -> Result<(), Failure> {
+    check(&follow(session, start, phase, PROGRESS_AFTER).await?)
+}
+
+/// Returns a text that changes for as long as an operation makes progress.
+///
+/// A transfer may show none for a while, as when a replica loads a large snapshot. The server knows how long that may take, and
+/// ends the operation otherwise. So it is enough that the server keeps updating it.
+fn heartbeat(operation: &Operation) -> String {
+    let is_supervised = operation.transfer.is_some() || operation.kind == "verify";
+    format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })
+}
+
+/// Returns the description and the [`heartbeat`] of the transfers that are running, or empty texts.
+pub(crate) async fn running_transfers(session: &ApiSession) -> (String, String) {
+    // A failure looks like no progress, and the next poll catches up.
+    let listed = session.client.call(CliRequest::get(OPERATIONS)).await;
+    let mut operations: Vec<Operation> =
+        listed.and_then(|response| response.rows("operations")).unwrap_or_default();
+    operations.retain(|operation| operation.state == OperationState::Running && operation.transfer.is_some());
+    if operations.is_empty() {
+        // After a failover the new leader continues the transfer to a learner, although its operation has failed.
+        let cluster = session.client.call(CliRequest::get("/v1/cluster")).await;
+        let transfers =
+            cluster.and_then(|response| response.read::<ClusterView>()).map(|view| view.transfers);
+        let details: Vec<String> = transfers.iter().flatten().map(|own| own.transfer.to_string()).collect();
+        let done = transfers.iter().flatten().map(|own| format!("{} ", own.transfer.done_bytes));
+        return (details.join("; "), done.collect());
+    }
+    let details: Vec<&str> = operations.iter().map(|operation| operation.detail.as_str()).collect();
+    (details.join("; "), operations.iter().map(heartbeat).collect())
+}
+
+/// Returns the operation once it has ended, or has stopped making progress.
 async fn follow(
     session: &mut ApiSession,
     start: OperationStart,
-    progress: Option<Progress>,
-) -> Result<(), Failure> {
+    phase: &'static str,
+    server_wait: Duration,
+) -> Result<Operation, Failure> {
     let OperationStart { method, path, body, about } = start;
-    let server_wait = if progress.is_some() { PROGRESS_AFTER } else { SERVER_WAIT_MAX };
     let mut wait = session.change_wait();
     let path = format!("{path}?wait={}ms", session.change_timeout.min(server_wait).as_millis());
     let timeout = session.change_timeout.min(SERVER_WAIT_MAX) + GRACE;
@@ -126,28 +167,26 @@ async fn follow(
     if let Some(body) = body {
         request = request.json(&body);
     }
-    let mut response = session.client.call(request).await?;
-    let mut operation: Operation = response.read()?;
-    while operation.state == OperationState::Running && wait.keep_waiting(&operation.detail) {
-        if let (Some(progress), Some(moved), Some(total)) =
-            (&progress, operation.slots_moved, operation.slots_total)
-        {
-            progress.counter.set_detail("");
-            progress.counter.set_total(total.into());
-            progress.counter.set_done(moved.into());
-        } else if let Some(progress) = &progress {
-            // For example, new groups are still being created.
-            progress.counter.set_detail(&operation.detail);
+    let mut operation: Operation = session.client.call(request).await?.read()?;
+    let progress = Progress::start(session.output.format, phase, Unit::Slots);
+    while operation.state == OperationState::Running {
+        // An operation may wait for another one, such as the addition of a replica to a new group.
+        let (transfers, heartbeats) =
+            if operation.kind == "verify" { Default::default() } else { running_transfers(session).await };
+        if !wait.keep_waiting(&(heartbeat(&operation) + &heartbeats)) {
+            break;
         }
+        progress.counter.set_done(operation.slots_moved.unwrap_or(0).into());
+        progress.counter.set_total(operation.slots_total.unwrap_or(0).into());
+        progress.counter.set_detail(&match operation.transfer {
+            Some(transfer) => transfer.to_string(),
+            None if transfers.is_empty() => operation.detail.clone(),
+            None => transfers,
+        });
         sleep(POLL).await;
-        response = poll_operation(session, &operation.id, &about).await?;
-        operation = response.read()?;
+        operation = poll_operation(session, &operation.id, &about).await?.read()?;
     }
-    drop(progress);
-    if session.output.format == Format::Json {
-        session.output.json(&response.body)?;
-    }
-    finish(session, &operation)
+    Ok(operation)
 }
 
 async fn poll_operation(session: &ApiSession, id: &str, about: &Subject) -> Result<CliResponse, Failure> {
@@ -160,11 +199,17 @@ async fn poll_operation(session: &ApiSession, id: &str, about: &Subject) -> Resu
     })
 }
 
-fn finish(session: &mut ApiSession, operation: &Operation) -> Result<(), Failure> {
+fn report(session: &mut ApiSession, operation: &Operation) -> Result<(), Failure> {
+    if session.output.format == Format::Json || operation.state == OperationState::Done {
+        session.output.result(&format!("{}: {}", operation.kind, operation.detail), &json!(operation))?;
+    }
+    check(operation)
+}
+
+fn check(operation: &Operation) -> Result<(), Failure> {
     let Operation { id, kind, detail, .. } = operation;
     match operation.state {
-        OperationState::Done if session.output.format == Format::Json => Ok(()),
-        OperationState::Done => Ok(session.output.line(&format!("{kind}: {detail}"))?),
+        OperationState::Done => Ok(()),
         OperationState::Failed => {
             Err(Failure::error(format!("{kind} failed"), detail).suggest_command("status"))
         }

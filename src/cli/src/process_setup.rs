@@ -11,7 +11,10 @@ use rustix::process::{
 use tokio::runtime::{Builder, Runtime};
 use tracing::warn;
 
-use crate::limits::{HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
+use crate::cgroup;
+use crate::limits::{
+    HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS, RESIDENT_OVERHEAD_BYTES, RESIDENT_PERCENT,
+};
 
 /// Makes the kernel kill this process when its parent ends. The parent must be `parent`.
 ///
@@ -53,8 +56,15 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
     let http_share = unused_by_resp.max(available / HTTP_DESCRIPTORS_DIVISOR).max(1);
     config.http_connections = config.http_connections.min(http_share);
     if let Some(per_port) = available.saturating_sub(config.http_connections).checked_div(resp_ports) {
-        config.resp_connections = config.resp_connections.min(per_port.max(1));
+        config.resp_connections_ceiling = per_port.max(1);
+        config.resp_connections = config.resp_connections.min(config.resp_connections_ceiling);
     }
+}
+
+/// Returns the highest `memory-max` at which the process stays within the memory of its machine and its container.
+pub(crate) fn memory_max_ceiling() -> u64 {
+    let available = quorate_node::system_memory_bytes().into_iter().chain(cgroup::memory_limit()).min();
+    available.map_or(u64::MAX, |bytes| bytes.saturating_sub(RESIDENT_OVERHEAD_BYTES) / RESIDENT_PERCENT * 100)
 }
 
 /// Returns the runtime of a node with this many threads. 0 means half as many threads as there are cores. The

@@ -11,10 +11,11 @@ use quorate_cli_base::output::{confirm_unless, warn};
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::{Table, format_optional, ids, plural};
 use quorate_common::api_types::{ClusterView, GroupSummary, MoveView, RebalanceView};
+use quorate_common::health::named;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::status;
+use crate::{operation, status};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 const POLL: Duration = Duration::from_millis(500);
@@ -159,10 +160,11 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
         progress.counter.set_done(moves.completed);
         // The plan omits nodes that started recently, so the total is unknown until then.
         progress.counter.set_total(if settling.is_empty() { moves.completed + next.len() as u64 } else { 0 });
-        progress.counter.set_detail(&step);
+        let (transfers, heartbeats) = operation::running_transfers(session).await;
+        progress.counter.set_detail(if transfers.is_empty() { &step } else { &transfers });
         let status =
             if next.is_empty() { step } else { format!("remaining moves: {}; next is {step}", next.len()) };
-        if !wait.keep_waiting(&status) {
+        if !wait.keep_waiting(&format!("{status} {heartbeats}")) {
             let failure = Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", status);
             return Err(failure.suggest_command("operation list"));
         }
@@ -218,11 +220,6 @@ fn state(paused: bool) -> &'static str {
     } else {
         "Automatic rebalancing is on."
     }
-}
-
-/// Returns `node 4` or `nodes 4,5`.
-fn named(noun: &str, list: &[impl ToString]) -> String {
-    format!("{noun}{} {}", if list.len() == 1 { "" } else { "s" }, ids(list))
 }
 
 fn render(view: &RebalanceView) -> String {
@@ -306,6 +303,7 @@ mod tests {
                 voters: voters.to_vec(),
                 learners: Vec::new(),
                 slots: 9,
+                health: None,
             }]
         };
         let mut moves = MoveTracker::default();

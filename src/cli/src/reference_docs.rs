@@ -15,12 +15,15 @@ const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs
 const EXIT_CODES: [(Exit, &str); 7] = [
     (
         Exit::Done,
-        "Success. `status` also exits with 0, and prints a warning, if a node is down but all slots are served.",
+        "Success. `status` also exits with 0, and prints a warning, if the cluster is degraded but serves all slots.",
     ),
     (Exit::Error, "The command failed, or `doctor` found a problem."),
     (Exit::Usage, "The command line or the configuration is invalid."),
     (Exit::NotFound, "The key, namespace, node, group, token or backup does not exist."),
-    (Exit::Conflict, "A condition such as `--if-version` failed, or a file already exists."),
+    (
+        Exit::Conflict,
+        "A condition such as `--if-version` failed, a file already exists, or a node must not stop now.",
+    ),
     (
         Exit::Unavailable,
         "No node is reachable, a group has no leader, or `status` found slots that are not served.",
@@ -52,17 +55,38 @@ Every setting of `quorate serve` is a flag, an environment variable and a key in
 
 ## Precedence
 
-1. A flag overrides the environment variable.
-2. An environment variable overrides the configuration file, which `--config FILE` or `QUORATE_CONFIG` names.
-3. The configuration file overrides the default.
+1. A value that is set for the cluster overrides everything else.
+2. A flag overrides the environment variable.
+3. An environment variable overrides the configuration file, which `--config FILE` or `QUORATE_CONFIG` names.
+4. The configuration file overrides the default.
 
 `quorate config validate` checks the settings without starting a node. `quorate config dump` shows each effective value and its source.
 Durations need a unit, as in `500ms` or `30s`.
 
+## Changing a running cluster
+
+`quorate config set NAME VALUE` changes a setting that the table marks as `online`. The value applies to all nodes, including those that
+join later, and persists. `quorate config unset NAME` removes it. `quorate config show` lists the values in effect on every node, with their
+sources. The HTTP API has the same functions at `/v1/cluster/config`. Every other setting needs a restart of the node.
+
+| Name for `quorate config set` | Name for `CONFIG SET` |
+|---|---|
+| `memory-max` | `maxmemory` |
+| `client-memory-max` | `maxmemory-clients` |
+| `resp-connections` | `maxclients` |
+| `maxmemory-policy` | `maxmemory-policy` |
+| `notify-keyspace-events` | `notify-keyspace-events` |
+
+The last two are no flags. They are stored as the settings of the namespace `default`, which every namespace without its own inherits.
+
+A value is refused if a running node cannot honour it: `memory-max` must leave a quarter of itself and 256 MiB of the memory of the machine or
+container, and the connections must fit into the limit of open files. A node that was down, or joins later, uses as much of the value as it
+can, and `quorate config show` says so.
+
 ## Settings
 
-| Flag | TOML key | Environment variable | Default | Meaning |
-|---|---|---|---|---|
+| Flag | TOML key | Environment variable | Default | Change | Meaning |
+|---|---|---|---|---|---|
 ";
 
 fn header(title: &str) -> String {
@@ -150,7 +174,11 @@ fn configuration_page() -> String {
         if let Some(alias) = setting.redis_name() {
             meaning += &format!(" (alias: `{alias}`)");
         }
-        page += &format!("| `--{name} {value}` | `{name}` | `{}` | {default} | {meaning} |\n", setting.env());
+        let change = if setting.is_online() { "online" } else { "restart" };
+        page += &format!(
+            "| `--{name} {value}` | `{name}` | `{}` | {default} | {change} | {meaning} |\n",
+            setting.env()
+        );
     }
     page
 }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::Event;
+use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, Result};
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
@@ -15,6 +17,20 @@ use crate::backup_repository::SavedSlots;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     Node,
+    /// Returns the node's `Resources`.
+    Resources,
+    /// Returns the node's `SettingView`s.
+    Settings,
+    /// Returns the `Event`s that the node has.
+    Events,
+    AddEvents {
+        events: Vec<Event>,
+    },
+    /// Returns the `ReplicaDigests` of a consistency check, if the node's replica has applied its entry.
+    Digests {
+        group: GroupId,
+        id: u64,
+    },
     Addresses(AddressReport),
     Reads {
         group: GroupId,
@@ -88,7 +104,7 @@ pub(crate) enum AdminRequest {
         change: GroupChange,
         reason: Option<String>,
     },
-    /// Migrates some of these slots from a group that the node leads to the group `to`, and returns how many.
+    /// Migrates some of these slots from a group that the node leads to the group `to`, and returns their number and bytes.
     MigrateSlots {
         group: GroupId,
         to: GroupId,
@@ -130,6 +146,13 @@ pub(crate) enum AdminRequest {
 
 /// The response to an admin request.
 pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
+
+/// What the responding node can provide.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Resources {
+    pub(crate) is_disk_full: bool,
+    pub(crate) capacity: Capacity,
+}
 
 /// A group that the responding node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 use crate::admin_requests::AdminRequest;
 use crate::backup::Backups;
 use crate::control_plane::ControlPlane;
+use crate::health::consistency::ConsistencyChecks;
+use crate::health::events::Events;
 use crate::health::key_stats::KeyReports;
 use crate::health::metrics_history::MetricsHistory;
 use crate::health::status::Status;
@@ -25,6 +27,7 @@ use crate::migration::Migration;
 use crate::operations::Operations;
 use crate::rebalance::Rebalancer;
 use crate::sentinel::Sentinel;
+use crate::settings::Settings;
 use crate::shutdown::StopError;
 
 /// A [`Node`] and its control plane. It dereferences to the node, which serves reads and writes. Clones are cheap and refer
@@ -69,7 +72,8 @@ impl ClusterNode {
     /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
         self.control.metadata.check_group(group)?;
-        let timeout_ms = millis_until(deadline);
+        // The leader gives up first, because it can say that the snapshot is merely unfinished.
+        let timeout_ms = millis_until(deadline) / 10 * 9;
         let request = AdminRequest::Snapshot { group, timeout_ms };
         self.control.admin.call_leader(group, &request, deadline).await
     }
@@ -117,6 +121,21 @@ impl ClusterNode {
     /// Returns the component that takes and schedules backups.
     pub fn backups(&self) -> &Arc<Backups> {
         &self.control.backups
+    }
+
+    /// Returns the settings that can change while the cluster runs.
+    pub fn settings(&self) -> &Settings {
+        &self.control.settings
+    }
+
+    /// Returns the recent events.
+    pub fn events(&self) -> &Events {
+        &self.control.events
+    }
+
+    /// Returns the component that compares the replicas of each group.
+    pub fn consistency_checks(&self) -> &Arc<ConsistencyChecks> {
+        &self.control.consistency
     }
 
     /// Returns the metrics history.

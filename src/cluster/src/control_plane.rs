@@ -1,6 +1,7 @@
 //! The control plane, composed of components that own their state. Each uses only components created before
 //! it in [`ControlPlane::new`]. The only exception is an admin request, which may address this node.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::admin::{AdminClient, AdminHandler, json_response};
 use crate::admin_requests::{AdminRequest, JsonResponse};
 use crate::backup::Backups;
 use crate::health::availability::Availability;
+use crate::health::consistency::ConsistencyChecks;
+use crate::health::events::Events;
 use crate::health::key_stats::KeyReports;
 use crate::health::metrics_history::MetricsHistory;
 use crate::health::resource_monitor::NodeMonitor;
@@ -37,6 +40,7 @@ use crate::quotas::Quotas;
 use crate::rebalance::Rebalancer;
 use crate::reconcile::Reconciler;
 use crate::sentinel::Sentinel;
+use crate::settings::Settings;
 
 /// The components that manage the cluster on this node.
 pub(crate) struct ControlPlane {
@@ -64,6 +68,9 @@ pub(crate) struct ControlPlane {
     pub(crate) status: Arc<Status>,
     pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) consistency: Arc<ConsistencyChecks>,
 }
 
 impl ControlPlane {
@@ -134,9 +141,17 @@ impl ControlPlane {
                 admin: admin.clone(),
                 me: me.clone(),
                 security: node.security().clone(),
+                is_new: AtomicBool::new(storage.cluster_id().is_none()),
             });
             let sentinel = Arc::new(Sentinel::new(&node, admin.clone(), status.clone()));
             let backups = Arc::new(Backups::new(&node, admin.clone(), operations.clone()));
+            let settings = Arc::new(Settings::new(node.clone(), admin.clone()));
+            let events = Arc::new(Events::new(storage.clone(), metadata.clone(), admin.clone()));
+            let consistency = Arc::new(ConsistencyChecks {
+                node: node.clone(),
+                admin: admin.clone(),
+                operations: operations.clone(),
+            });
             Self {
                 node,
                 tasks,
@@ -161,6 +176,9 @@ impl ControlPlane {
                 status,
                 sentinel,
                 backups,
+                settings,
+                events,
+                consistency,
             }
         })
     }
@@ -168,6 +186,14 @@ impl ControlPlane {
     async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
         match request {
             AdminRequest::Node => json_response(&self.status.own_view()),
+            AdminRequest::Resources => json_response(&self.monitor.own_resources()),
+            AdminRequest::Settings => json_response(&self.settings.own_views()),
+            AdminRequest::Events => json_response(&self.events.own()),
+            AdminRequest::AddEvents { events } => {
+                self.events.add(events);
+                json_response(&())
+            }
+            AdminRequest::Digests { group, id } => json_response(&self.storage.replica(group)?.digests(id)),
             AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
             AdminRequest::Reads { group, report } => {
                 self.storage.replica(group)?.quotas().record_remote_reads(report);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_common::config::Config;
 use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
 
 /// How often a node queries its peers for the groups that they lead, while clients use that for routing.
@@ -25,8 +26,32 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
 pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
 
-/// How long a new replica may take to catch up.
-pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a step of a membership change is repeated while its group has no leader, or is busy with a change that moves no data.
+pub const CHANGE_RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// How often the progress of a new replica is recorded in its operation.
+pub const TRANSFER_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a consistency check waits for a replica to apply its entry.
+pub const VERIFY_APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a consistency check asks a replica for its digests.
+pub const VERIFY_POLL: Duration = Duration::from_millis(100);
+
+/// How often the leader of the meta group checks whether a consistency check is due.
+pub const VERIFY_DUE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest pause after a periodic consistency check that could not reach every group.
+pub const VERIFY_RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// The most slots that the report of an inconsistent group names.
+pub const MISMATCH_SLOTS_MAX: usize = 32;
+
+/// The number of events that a node keeps.
+pub const EVENTS_KEPT_MAX: usize = 500;
+
+/// How often a node looks for events, in addition to whenever the cluster metadata changes.
+pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often the record of a running operation is refreshed.
 pub const OPERATION_HEARTBEAT: Duration = Duration::from_secs(10);
@@ -42,6 +67,9 @@ pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
 
 /// The number of metrics history periods that a node keeps, which add up to one hour.
 pub const HISTORY_PERIODS: usize = 360;
+
+/// The evictions and expirations of a replica are charted while it has at most this many committed entries to apply.
+pub const HISTORY_LAG_MAX: u64 = 10_000;
 
 /// How long after the end of a period a node copies it from its peers, whose clocks may be behind.
 pub const HISTORY_COPY_DELAY: Duration = Duration::from_secs(1);
@@ -268,9 +296,12 @@ const CLIENT_MEMORY_VALUES_MIN: u64 = 4;
 /// The default of `client-memory-max` is `memory-max` divided by this number.
 const CLIENT_MEMORY_DIVISOR: u64 = 8;
 
-/// Returns the default limit for all client buffers of a node, in bytes.
-pub fn client_memory_default(memory_max: u64, value_bytes_max: usize) -> u64 {
-    let for_values =
-        (CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64).min(memory_max / CLIENT_MEMORY_VALUES_MIN);
-    (memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values)
+/// Returns the limit for all client buffers of a node, in bytes.
+pub fn client_memory_max(config: &Config) -> u64 {
+    let for_values = (CLIENT_MEMORY_VALUES_MIN * config.value_max as u64)
+        .min(config.memory_max / CLIENT_MEMORY_VALUES_MIN);
+    match config.client_memory_max {
+        0 => (config.memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values),
+        configured => configured,
+    }
 }

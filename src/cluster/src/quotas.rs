@@ -34,9 +34,7 @@ impl Quotas {
                 self.requests.writer.admission.rates.set(metadata.rates());
                 self.node.read_through().configure(metadata);
             }
-            let others = self.requests.writer.admission.memory_max.lock().clone();
-            let memory_max =
-                others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
+            let memory_max = self.requests.writer.admission.memory_limits();
             let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
             let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();

@@ -13,7 +13,6 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, Result};
-use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_node::errors::{conflict, invalid_value, nothing_written};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
@@ -154,7 +153,9 @@ impl Rebalancer {
         {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
-        if let Err(error) = self.move_leaders(placement.leader_moves()).await {
+        let mut leader_moves = placement.leader_moves();
+        leader_moves.retain(|next| !metadata.is_adding_replica(next.group));
+        if let Err(error) = self.move_leaders(leader_moves).await {
             tracing::info!(%error, "leadership transfer failed");
             return Ok(LEADERS_PAUSE);
         }
@@ -192,7 +193,7 @@ impl Rebalancer {
         if !metadata.adds_groups || !self.settling(metadata).is_empty() {
             return None;
         }
-        let (now_ms, replace_after_ms) = (boot_ms(), self.storage.config.replace_after);
+        let (now_ms, replace_after_ms) = (boot_ms(), self.storage.config().replace_after);
         let has_new_node = self.uptimes.lock().values().any(|uptime| uptime.is_new(now_ms, replace_after_ms));
         placement.grown_groups(has_new_node)
     }
@@ -266,7 +267,7 @@ impl Rebalancer {
             _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
             _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
-            Some(uptime) if uptime.is_lost(now_ms, self.storage.config.replace_after) => NodeTrust::Lost,
+            Some(uptime) if uptime.is_lost(now_ms, self.storage.config().replace_after) => NodeTrust::Lost,
             _ if is_impaired(node) => NodeTrust::Suspect,
             Some(uptime)
                 if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
@@ -332,10 +333,7 @@ impl Rebalancer {
     async fn move_leader(&self, next: &Move) -> Result<bool> {
         let (group, to) = (next.group, next.node);
         let view = self.admin.view_from_leader(group).await?;
-        let is_close = view
-            .replicas
-            .iter()
-            .any(|replica| replica.node == to && replica.healthy && replica.lag <= CAUGHT_UP_LAG);
+        let is_close = view.replicas.iter().any(|replica| replica.node == to && replica.caught_up);
         if is_close {
             tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
             let request = AdminRequest::Transfer {

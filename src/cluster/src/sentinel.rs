@@ -163,7 +163,7 @@ impl Sentinel {
             let is_master = self.is_master();
             self.check_links_of_master();
             // Without a majority no node is ready, so that time does not count against the master.
-            if !is_master || !self.has_majority() || self.status.ready().ready {
+            if !is_master || !self.has_majority() || self.status.serving().ready {
                 ready_at = Instant::now();
             }
             let is_leaving = is_master && (self.is_stopping() || ready_at.elapsed() >= SENTINEL_UNREADY_MAX);
@@ -265,7 +265,7 @@ impl Sentinel {
 
     pub(crate) fn own_state(&self) -> SentinelState {
         SentinelState {
-            is_ready: self.status.ready().ready,
+            is_ready: self.status.serving().ready,
             is_stopping: self.is_stopping(),
             master: self.metadata.get().and_then(|metadata| metadata.sentinel_master),
         }

@@ -29,7 +29,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster_node::ClusterNode;
 use crate::control_plane::ControlPlane;
-use crate::limits::client_memory_default;
+use crate::limits::client_memory_max;
 use crate::membership::own_address::announced;
 use crate::peer_server::PeerHandler;
 use crate::recovery::lost_wal::open_log;
@@ -79,10 +79,7 @@ impl ClusterNode {
         progress: &StartProgress,
     ) -> anyhow::Result<Self> {
         let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
-        client_memory.set_limit(match config.client_memory_max {
-            0 => client_memory_default(config.memory_max, config.value_max),
-            configured => configured,
-        });
+        client_memory.set_limit(client_memory_max(&config));
         let raft = settings(config.heartbeat, config.election_min, config.election_max);
         let deps = GroupDeps {
             node: config.id,
@@ -133,12 +130,16 @@ impl ControlPlane {
             leave_groups(&failing, &admin).await;
         });
         self.spawn("snapshots", storage.clone().take_snapshots());
+        self.spawn("transfer pacing", storage.clone().pace_transfers());
         self.spawn("replica repair", storage.clone().repair_groups());
         self.spawn("transaction recovery", self.requests.resolver.clone().resolve_txns());
         self.spawn("watch notifications", self.node.watches().clone().dispatch_changes());
         let tokens = self.node.tokens().clone();
         let learn_tokens = move |found| tokens.learn_tokens(found);
-        self.spawn("cluster metadata", self.metadata.clone().follow(learn_tokens));
+        let settings = self.settings.clone();
+        let follow =
+            self.metadata.clone().follow(learn_tokens, move |metadata| settings.apply(&metadata.config));
+        self.spawn("cluster metadata", follow);
         self.spawn("replica reconciliation", self.reconciler.clone().run());
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
@@ -150,6 +151,8 @@ impl ControlPlane {
         self.spawn("peer disk monitor", self.monitor.clone().watch_peer_disks());
         self.spawn("node monitor", self.monitor.clone().watch_local());
         self.spawn("metrics history", self.history.clone().run());
+        self.spawn("events", self.events.clone().run());
+        self.spawn("consistency checks", self.consistency.clone().run());
         self.spawn("memory limits", self.quotas.clone().enforce());
         self.spawn("tag invalidation", self.quotas.clone().remove_invalidated());
         self.spawn(

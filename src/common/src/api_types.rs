@@ -1,6 +1,8 @@
 //! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster and
 //! admin endpoints, and the mapping from media types to stored content types.
 
+use std::fmt;
+
 use bytes::Bytes;
 use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 use quorate_base::{GroupId, NodeId};
@@ -8,11 +10,13 @@ use quorate_state::command::Content;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::config::units::format_bytes;
 use crate::error::Error;
+use crate::health::{GroupHealth, HealthView, named};
 use crate::namespace::{EvictionPolicy, NamespaceSettings};
 
 /// The cluster's status: the response to `GET /v1/cluster`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterView {
     /// The random id assigned when the cluster was bootstrapped.
@@ -29,6 +33,10 @@ pub struct ClusterView {
     pub slots: Vec<SlotRange>,
     /// The health summary.
     pub health: HealthView,
+    /// The replicas that are catching up.
+    pub transfers: Vec<ReplicaTransfer>,
+    /// The results of the consistency checks.
+    pub consistency: ConsistencyView,
     /// The status of scheduled backups. Absent if there is no schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupStatus>,
@@ -93,16 +101,162 @@ impl BackupState {
     }
 }
 
-/// The health summary of a cluster.
+/// The results of the consistency checks, which compare the replicas of each group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConsistencyView {
+    /// When the last check of all groups ended, as Unix time in ms.
+    pub checked_ms: Option<u64>,
+    /// The groups in which the last attempt did not compare every replica.
+    pub incomplete: Vec<GroupId>,
+    /// The differences that no later check has found to be repaired.
+    pub mismatches: Vec<Mismatch>,
+    /// The number of times that any check has found a difference.
+    pub mismatches_total: u64,
+}
+
+/// Replicas of one group that have different states after the same log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct HealthView {
-    /// The number of reachable nodes.
-    pub nodes_up: u32,
-    /// Groups with a leader.
-    pub groups_ok: u32,
-    /// Slots whose group has a leader.
-    pub slots_served: u32,
+pub struct Mismatch {
+    /// The group.
+    pub group: GroupId,
+    /// The index of the log entry.
+    pub index: u64,
+    /// The nodes whose replicas differ from the majority of those compared, or all of them if there is none.
+    pub nodes: Vec<NodeId>,
+    /// The number of slots whose keys differ. If it is 0, only the state outside the slots differs.
+    pub slot_count: usize,
+    /// The first of those slots.
+    pub slots: Vec<u16>,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} is inconsistent on {}: ", self.group, named("node", &self.nodes))?;
+        match (self.slot_count, self.slot_count.saturating_sub(self.slots.len())) {
+            (0, _) => write!(f, "the keys are equal, but counters, transactions or sessions differ"),
+            (_, 0) => write!(f, "keys differ in {}", named("slot", &self.slots)),
+            (_, more) => write!(f, "keys differ in {} and {more} more", named("slot", &self.slots)),
+        }
+    }
+}
+
+/// Something that happened in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Event {
+    /// When the event was observed, as Unix time in ms.
+    pub at_ms: u64,
+    /// The node that observed it.
+    pub node: NodeId,
+    /// `election`, `node`, `membership`, `operation`, `repair` or `settings`.
+    pub kind: String,
+    /// A sentence that describes it.
+    pub text: String,
+}
+
+/// The settings in effect: the response to `GET /v1/cluster/config`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettingsView {
+    /// One row for each setting, or several if nodes differ in its value or source.
+    pub settings: Vec<SettingView>,
+    /// The nodes that did not respond.
+    pub unreachable: Vec<NodeId>,
+}
+
+/// The value of a setting on some nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettingView {
+    /// The name of the setting.
+    pub name: String,
+    /// The value; `null` if the setting has none.
+    pub value: Option<String>,
+    /// `cluster`, `default`, or the flag, environment variable or file that gave the value.
+    pub source: String,
+    /// Whether the setting can be changed without a restart.
+    pub online: bool,
+    /// The nodes that have this value from this source.
+    pub nodes: Vec<NodeId>,
+}
+
+/// The progress of a transfer of data to a replica or a group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Transfer {
+    /// The current phase. The other fields describe only this phase.
+    pub phase: TransferPhase,
+    /// The bytes transferred so far.
+    pub done_bytes: u64,
+    /// An estimate of all bytes. It grows with the writes of clients.
+    pub total_bytes: u64,
+    /// The recent rate.
+    pub bytes_per_second: u64,
+    /// An estimate of the remaining time; `null` if there is none yet, or the remainder does not shrink.
+    pub remaining_seconds: Option<u64>,
+    /// While the group's writes are slowed for this transfer: their limit, in bytes per second.
+    pub write_limit: Option<u64>,
+}
+
+/// What a transfer is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum TransferPhase {
+    /// A replica receives a snapshot.
+    #[default]
+    Snapshot,
+    /// The replica loads that snapshot.
+    Install,
+    /// A replica receives the log entries that it has missed.
+    Log,
+    /// A group receives the keys of migrating slots.
+    Slots,
+}
+
+impl TransferPhase {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Snapshot => "snapshot",
+            Self::Install => "install",
+            Self::Log => "log",
+            Self::Slots => "slots",
+        }
+    }
+}
+
+impl fmt::Display for Transfer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [done, total, rate] =
+            [self.done_bytes, self.total_bytes, self.bytes_per_second].map(format_bytes);
+        match self.phase {
+            TransferPhase::Install => write!(f, "loading the snapshot of {total}")?,
+            TransferPhase::Slots => write!(f, "{done} of {total} at {rate}/s")?,
+            phase => write!(f, "sending the {}: {done} of {total} at {rate}/s", phase.name())?,
+        }
+        if let Some(seconds) = self.remaining_seconds {
+            write!(f, ", about {seconds} s left")?;
+        }
+        if let Some(limit) = self.write_limit {
+            write!(f, "; writes are slowed to {}/s", format_bytes(limit))?;
+        }
+        Ok(())
+    }
+}
+
+/// A replica that is catching up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReplicaTransfer {
+    /// The replica's group.
+    pub group: GroupId,
+    /// The replica's node.
+    pub node: NodeId,
+    /// The progress.
+    pub transfer: Transfer,
 }
 
 /// The hottest or the biggest keys of the cluster.
@@ -176,6 +330,16 @@ pub struct PeriodView {
     pub keys: u64,
     /// Memory used by the maps and logs of all replicas at the end of the period, in bytes.
     pub memory_bytes: u64,
+    /// Keys that were evicted.
+    pub evicted: u64,
+    /// Keys that expired.
+    pub expired: u64,
+    /// Client connections at the end of the period.
+    pub connections: u64,
+    /// Resident memory of the processes at the end of the period, in bytes.
+    pub resident_bytes: u64,
+    /// User and system CPU time of the processes, in ms.
+    pub cpu_ms: u64,
 }
 
 /// The status of one node. Values that only the node can report are `None` if it is unreachable.
@@ -321,6 +485,9 @@ pub struct GroupSummary {
     pub learners: Vec<NodeId>,
     /// The number of slots that the group owns.
     pub slots: u32,
+    /// The group's health. Absent from the view of one replica (`?local=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<GroupHealth>,
 }
 
 /// The response to `GET /v1/cluster/groups/{g}`: one group as seen by its leader, or by the responding node
@@ -333,6 +500,9 @@ pub struct GroupView {
     pub summary: GroupSummary,
     /// The node whose view this is.
     pub seen_by: NodeId,
+    /// The two sets of voters, while the group is in a joint configuration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joint: Vec<Vec<NodeId>>,
     /// First log index still in the log.
     pub log_first: Option<u64>,
     /// Last log index.
@@ -364,10 +534,18 @@ impl GroupView {
         let healthy = self.replicas.iter().filter(|replica| replica.healthy).map(|replica| replica.node);
         healthy.filter(|node| self.summary.voters.contains(node))
     }
+
+    /// Returns the replicas that are catching up. Only a leader's view has any.
+    pub fn transfers(&self) -> impl Iterator<Item = ReplicaTransfer> {
+        let group = self.summary.id;
+        self.replicas.iter().filter_map(move |replica| {
+            Some(ReplicaTransfer { group, node: replica.node, transfer: replica.transfer? })
+        })
+    }
 }
 
 /// The replication progress of one replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaView {
     /// The node that hosts the replica.
@@ -381,6 +559,11 @@ pub struct ReplicaView {
     /// The time since the leader sent the newest heartbeat that the replica acknowledged, in ms. `None` if it has
     /// acknowledged none of this leader.
     pub acked_ms_ago: Option<u64>,
+    /// Whether the replica is healthy, and has every entry that was applied two seconds ago.
+    pub caught_up: bool,
+    /// The replica's progress while it catches up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
 }
 
 /// A contiguous range of slots owned by one group.
@@ -415,7 +598,7 @@ pub struct Operation {
     /// The operation id.
     pub id: String,
     /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`, `add-groups`,
-    /// `remove-group`, `move-slots`.
+    /// `remove-group`, `move-slots`, `verify`.
     pub kind: String,
     /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
@@ -433,6 +616,9 @@ pub struct Operation {
     /// The number of slots that a running slot migration moves in total.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots_total: Option<u32>,
+    /// The progress of the data that the operation is moving. The server ends such an operation when its progress stops.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
     /// Why the cluster started the operation automatically; absent if an operator requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -524,7 +710,7 @@ pub struct ReadyView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadyCheck {
-    /// The name of the check: `joined`, `leaders`, `caught-up` or `disk`.
+    /// The name of the check, such as `joined`, `leaders`, `caught-up`, `replicas` or `disk`.
     pub name: String,
     /// Whether the check passed.
     pub ok: bool,

@@ -94,6 +94,11 @@ impl ClientMemory {
         self.used.load(Relaxed)
     }
 
+    /// Returns the number of client connections.
+    pub fn connections(&self) -> usize {
+        self.accounts.lock().len()
+    }
+
     /// Returns the number of clients evicted so far.
     pub fn evicted_clients(&self) -> u64 {
         self.evicted_clients.load(Relaxed)

@@ -7,6 +7,7 @@
 //! | [`config`] | [`config::Config`], and its loading from flags, environment and file |
 //! | [`namespace`] | Namespace settings |
 //! | [`api_types`] | The JSON types of the admin API |
+//! | [`health`] | The health of a group and of the cluster |
 //! | [`idempotency`] | The conversion of a write to an idempotent one |
 //! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and counters with a copy per thread |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
@@ -29,6 +30,7 @@ pub mod client_memory;
 pub mod config;
 pub mod error;
 pub mod functions;
+pub mod health;
 pub mod idempotency;
 pub mod limits;
 pub mod metrics;

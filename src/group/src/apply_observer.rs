@@ -12,6 +12,7 @@ use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
 use tokio::sync::{Notify, watch};
 
+use crate::digests::Checks;
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
 use crate::log_floor::LogFloor;
@@ -33,6 +34,7 @@ pub(crate) struct AppliedState {
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeys,
+    pub(crate) checks: Checks,
     /// The first entry of this node's latest leadership.
     own_first_entry: Mutex<Option<LogId>>,
     /// The index of the entry after the last applied one, or 0 if that is unknown.
@@ -60,6 +62,7 @@ impl AppliedState {
             evictor: Evictor::default(),
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeys::default(),
+            checks: Checks::default(),
             own_first_entry: Mutex::new(None),
             next_index: AtomicU64::new(0),
             deadline: AtomicU64::new(NO_DEADLINE),
@@ -172,6 +175,10 @@ impl ApplyObserver for AppliedState {
                 self.key_stats.record_read(position, now_s);
             }
         }
+    }
+
+    fn on_verify(&self, log_id: &LogId, id: u64, map: &TtlMap) {
+        self.checks.start(id, log_id.index, map);
     }
 
     fn restored(&self, map: &TtlMap) {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::leadership::Leadership;
-use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_REQUEST_INTERVAL};
+use crate::limits::{SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use crate::membership::ChangeError;
 use crate::snapshot::send::SnapshotSender;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
@@ -63,8 +63,7 @@ impl Snapshots {
                 Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}
                 Err(WaitError::Timeout(..)) => {
                     return Err(ChangeError::TimedOut(format!(
-                        "timed out waiting for group {} to take a \
-                        snapshot",
+                        "the snapshot of group {0} is not finished yet; `quorate group show {0}` shows its index once it is",
                         self.id
                     )));
                 }
@@ -82,7 +81,8 @@ impl Snapshots {
             (covers >= at_least).then_some((stored, covers))
         };
         if current().is_none() {
-            self.take(Instant::now() + SNAPSHOT_INSTALL_TIMEOUT).await?;
+            let map_bytes = self.leadership.map.read().bytes();
+            self.take(Instant::now() + whole_state_timeout(map_bytes)).await?;
         }
         let (stored, covers) =
             current().with_context(|| format!("this replica has not applied index {at_least} yet"))?;

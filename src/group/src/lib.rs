@@ -23,7 +23,9 @@
 #![forbid(unsafe_code)]
 
 mod apply_observer;
+mod catch_up;
 mod compaction;
+mod digests;
 mod election;
 mod eviction;
 mod group_time;
@@ -80,6 +82,7 @@ use crate::leadership::Leadership;
 use crate::leadership::recovery::Recovery;
 
 pub use compaction::Snapshots;
+pub use digests::ReplicaDigests;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use key_stats::{KeyAccesses, KeyStats};
 pub use latch::{Contended, LatchTicket, Latches};
@@ -100,7 +103,7 @@ pub use replication::network::AppendTimes;
 pub use simulation_probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
-pub use snapshot::send::SnapshotThrottle;
+pub use snapshot::throttle::SnapshotThrottle;
 pub use status::Status;
 pub use watch::blocked_keys::WaitingTime;
 pub use watch::keyspace_events::{EntryEvents, KeyEventFeed};
@@ -302,6 +305,18 @@ impl Group {
     /// Returns the number of reads and writes that this replica has executed since it was opened.
     pub fn operations(&self) -> u64 {
         self.reads.lookups() + self.entry_sizes().get_sample_sum() as u64
+    }
+
+    /// Measures the replicas that are catching up, and slows the writes if one needs that. Must be called every
+    /// [`limits::PACE_INTERVAL`]. The log may still grow by `room_bytes`.
+    pub fn pace_catch_ups(&self, room_bytes: u64) {
+        self.status.catch_ups.pace(&self.status.view(false), &self.log.group_stats(self.id), room_bytes);
+    }
+
+    /// Returns this replica's result of the consistency check `id`. Returns `None` if it has not applied that entry, for
+    /// example because a snapshot covered it.
+    pub fn digests(&self, id: u64) -> Option<ReplicaDigests> {
+        self.leadership.applied.checks.get(id)
     }
 
     /// Returns the map, for reading only.

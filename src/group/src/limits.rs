@@ -95,8 +95,37 @@ pub const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SNAPSHOT_RESUME_WITHIN: Duration = Duration::from_secs(60);
 /// Pause before a snapshot is offered again after an attempt in which no chunk arrived.
 pub const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long a follower may take to install a snapshot it has received.
+/// How long a replica may take to write or install a small snapshot.
 pub const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Returns how long a replica may take to write, install or hash a state of this many bytes. It allows for a machine that
+/// manages only 4 MiB per second.
+pub const fn whole_state_timeout(bytes: u64) -> Duration {
+    SNAPSHOT_INSTALL_TIMEOUT.saturating_add(Duration::from_secs(bytes / (4 << 20)))
+}
+/// The rate at which a snapshot transfer begins, in bytes per second.
+pub const SNAPSHOT_RATE_INITIAL: u64 = 32 << 20;
+/// The rate below which a transfer never backs off, in bytes per second.
+pub const SNAPSHOT_RATE_FLOOR: u64 = 1 << 20;
+/// Nor does it back off below this multiple of the rate of writes, which add to what the replica lacks.
+pub const SNAPSHOT_RATE_WRITES_FACTOR: u64 = 2;
+/// Client latency suffers from a transfer if its mean exceeds twice the usual one by this much.
+pub const LATENCY_TOLERANCE: Duration = Duration::from_millis(2);
+/// How often a node measures its transfers, and adapts their rate and that of the writers.
+pub const PACE_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of intervals over which the rates of a transfer are averaged.
+pub const PACE_WINDOW: usize = 10;
+/// A replica is caught up if it has the entries that were applied this many intervals ago.
+pub const CAUGHT_UP_INTERVALS: usize = 4;
+/// The least time for which the log of a transfer must still fit on the disk.
+pub const LOG_ROOM_TIME_MIN: Duration = Duration::from_secs(10);
+/// The lowest limit on the writes of a group whose replica cannot catch up otherwise, in bytes per second.
+pub const WRITE_LIMIT_MIN: u64 = 64 << 10;
+/// Writes may exceed their limit by the bytes of this much time.
+pub const WRITE_BURST: Duration = Duration::from_millis(500);
+/// The longest pause before one log entry. It is far below the request timeout, so that slowed writes still succeed.
+pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The number of consistency checks whose results a replica keeps.
+pub const DIGESTS_KEPT_MAX: usize = 2;
 /// Maximum number of append requests that wait to enter the Raft instance of one group.
 pub const APPENDS_QUEUED_MAX: usize = 1024;
 /// How often a new leader checks whether it still leads, while it waits for its first entry to be applied.
@@ -118,8 +147,7 @@ pub const VOTER_ACKED_WITHIN: Duration = Duration::from_millis(500);
 pub const TRANSFER_POLL: Duration = Duration::from_millis(5);
 /// How often a snapshot is requested again while a caller waits for it.
 pub const SNAPSHOT_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of committed entries that a replica may still have to apply, or a learner to receive, and
-/// count as caught up.
+/// Maximum number of committed entries that a replica may still have to apply and count as ready.
 pub const CAUGHT_UP_LAG: u64 = 100;
 /// System suspends measured as shorter than this, in ms, are ignored: they may be just the time between two
 /// clock readings. The value is far below the lease's safety margin.
@@ -170,6 +198,8 @@ const _: () = assert!(READ_RESPONSE_BYTES_MAX <= FRAME_BYTES_MAX);
 pub const LEARNER_POLL: Duration = Duration::from_millis(20);
 /// How long a new learner may be unresponsive before adding it fails.
 pub const LEARNER_SILENT_MAX: Duration = Duration::from_secs(15);
+/// How long a new learner may receive nothing before adding it fails.
+pub const LEARNER_STALLED_MAX: Duration = Duration::from_secs(120);
 /// A leader acknowledges writes asynchronously only while everything that it accepted this long ago is
 /// committed.
 pub const ASYNC_LAG_MAX: Duration = Duration::from_millis(100);

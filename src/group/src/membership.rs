@@ -17,10 +17,12 @@ use tokio::time::Instant;
 use crate::election::Election;
 use crate::leadership::Leadership;
 use crate::limits::{
-    CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, TRANSFER_ROUND_TRIPS, VOTER_ACKED_WITHIN,
+    HEALTHY_WITHIN, LEARNER_POLL, LEARNER_SILENT_MAX, LEARNER_STALLED_MAX, TRANSFER_POLL,
+    TRANSFER_ROUND_TRIPS, VOTER_ACKED_WITHIN,
 };
 use crate::propose::Batcher;
 use crate::read::{ReadIndexError, Reads};
+use crate::snapshot::transfer_pin::install_timeout;
 use crate::status::Status;
 
 /// The reason why a membership change or leadership transfer failed.
@@ -76,7 +78,7 @@ impl Members {
         }
     }
 
-    /// Adds a learner. Returns once its log lags by at most `CAUGHT_UP_LAG` entries.
+    /// Adds a learner. Returns once it has caught up, however long that takes while it makes progress.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         let known = self.status.metrics().membership_config.nodes().any(|(&known, _)| known == node);
@@ -88,26 +90,42 @@ impl Members {
         caught_up
     }
 
-    /// Waits until a learner responds and has nearly caught up. openraft's own wait is not enough: if the log
-    /// is short, it counts a learner that never responded as caught up.
+    /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), it gets the log in rounds,
+    /// and has caught up after a short one. A fixed number of entries would never be reached over a slow link.
+    ///
+    /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as caught up.
     async fn await_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         let mut responded_at = Instant::now();
+        let (mut round_began, mut round_end) = (responded_at, self.status.metrics().last_log_index);
+        let (mut received, mut stalls_at) = ((None, None), responded_at + LEARNER_STALLED_MAX);
         loop {
             self.ensure_leader()?;
-            let metrics = self.status.metrics();
-            let responds = self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN);
-            if responds {
-                responded_at = Instant::now();
+            let (metrics, now) = (self.status.metrics(), Instant::now());
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?).map(|id| id.index);
+            if self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN) {
+                responded_at = now;
+                if matched >= round_end && now - round_began < HEALTHY_WITHIN {
+                    return Ok(());
+                } else if matched >= round_end {
+                    (round_began, round_end) = (now, metrics.last_log_index);
+                }
             }
-            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?);
-            let lag = matched.map(|id| metrics.last_log_index.unwrap_or(0).saturating_sub(id.index));
-            if responds && lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG) {
-                return Ok(());
+            let stream = self.status.catch_ups.outgoing.stream_to(node);
+            if (matched, stream) > received {
+                let install = stream
+                    .filter(|stream| stream.is_installing())
+                    .map(|stream| install_timeout(stream.chunks));
+                (received, stalls_at) = ((matched, stream), now + install.unwrap_or(LEARNER_STALLED_MAX));
             }
-            if responded_at.elapsed() > LEARNER_SILENT_MAX {
+            if now - responded_at > LEARNER_SILENT_MAX {
                 return Err(ChangeError::Unresponsive(format!(
                     "node {node} does not respond; is it running?"
                 )));
+            }
+            if now > stalls_at {
+                let detail =
+                    format!("node {node} has stopped catching up; check its log and its free disk space");
+                return Err(ChangeError::Unresponsive(detail));
             }
             tokio::time::sleep(LEARNER_POLL).await;
         }

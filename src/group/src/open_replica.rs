@@ -14,6 +14,7 @@ use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
+use crate::catch_up::CatchUps;
 use crate::compaction::Snapshots;
 use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, LastLeader, OwnCampaigns};
@@ -145,7 +146,7 @@ impl Group {
         let monitor = deps.transport.task_monitor();
         let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
-        let batcher = Batcher::spawn(leadership.clone());
+        let batcher = Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone());
         let tick = ticker::tick(leadership.clone(), batcher.clone());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
         let status = Arc::new(Status {
@@ -155,11 +156,18 @@ impl Group {
             log: deps.log.clone(),
             inbound: inbound.clone(),
             quorum_loss,
+            catch_ups: CatchUps::new(outgoing.clone(), batcher.throttle.clone()),
             keys_to_remove: keys_to_remove.clone(),
         });
         let latches = Arc::new(Latches::new(leadership.clone(), batcher.clone()));
         let leader_lease = LeaderLease::new(deps.lease(), demand);
-        let reads = Arc::new(Reads::new(status.clone(), batcher.clone(), latches.clone(), leader_lease));
+        let reads = Arc::new(Reads::new(
+            status.clone(),
+            batcher.clone(),
+            latches.clone(),
+            leader_lease,
+            deps.snapshot_throttle.clone(),
+        ));
         if !keys_to_remove.is_empty() {
             let remove = remove_keys(leadership.clone(), batcher.clone(), keys_to_remove);
             tasks.push(task::spawn(remove).abort_handle());

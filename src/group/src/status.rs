@@ -14,6 +14,7 @@ use quorate_wal::SharedLog;
 use raft_store::from_stored;
 use raft_store::types::Payload;
 
+use crate::catch_up::CatchUps;
 use crate::leadership::divergence::Divergence;
 use crate::leadership::{Leadership, QuorumLoss, led_by};
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
@@ -29,6 +30,7 @@ pub struct Status {
     pub(crate) log: SharedLog,
     pub(crate) inbound: Arc<Inbound>,
     pub(crate) quorum_loss: Arc<QuorumLoss>,
+    pub(crate) catch_ups: CatchUps,
     pub(crate) keys_to_remove: Vec<Key>,
 }
 
@@ -181,6 +183,7 @@ impl Status {
             voters: metrics.membership_config.voter_ids().collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             slots: self.leadership.map.read().owned().1.len() as u32,
+            health: None,
         }
     }
 
@@ -193,8 +196,10 @@ impl Status {
             let map = self.leadership.map.read();
             (self.leadership.progress.index(), digest.then(|| map.freeze()), map.time_ms(), map.stats())
         };
+        let sets = metrics.membership_config.membership().get_joint_config();
         GroupView {
             summary: self.summary(),
+            joint: sets.iter().filter(|_| sets.len() > 1).map(|set| set.iter().copied().collect()).collect(),
             seen_by: self.node,
             log_first: log.first_index,
             log_last: metrics.last_log_index,
@@ -248,7 +253,10 @@ impl Status {
             let matched = matched.map(|id| id.index);
             let healthy = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
             let acked_ms_ago = self.acked_ago(metrics, node).map(|ago| ago.as_millis() as u64);
-            ReplicaView { node, matched, lag: last - matched.unwrap_or(0).min(last), healthy, acked_ms_ago }
+            let caught_up =
+                node == self.node || healthy && matched >= Some(self.catch_ups.caught_up_index(last));
+            let (lag, transfer) = (last - matched.unwrap_or(0).min(last), self.catch_ups.transfer_to(node));
+            ReplicaView { node, matched, lag, healthy, acked_ms_ago, caught_up, transfer }
         };
         replication.iter().map(view).collect()
     }

@@ -83,7 +83,7 @@ impl ServedRoutes {
         self.started.get_or_init(|| {
             let (node, metrics) = (node.clone(), self.metrics.clone());
             let router = router(AppState { node: node.clone(), metrics: metrics.clone() });
-            let allowed_hosts = AllowedHosts::from_config(node.config());
+            let allowed_hosts = AllowedHosts::from_config(&node.config());
             InstrumentedRouter { router, metrics, node: Some(node), allowed_hosts }
         })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::limits::TOKEN_CONNECTIONS_PER_FREE;
 /// The connections of one listener. If it is full, a new connection displaces the oldest one that has not authenticated.
 #[derive(Debug)]
 pub struct Admission {
-    connections_max: usize,
+    connections_max: AtomicUsize,
     /// The time for which a new connection is not displaced.
     grace_period: Duration,
     state: Mutex<State>,
@@ -54,13 +55,18 @@ pub struct Displaced(oneshot::Receiver<()>);
 impl Admission {
     /// Creates the limit. A connection can be displaced once it is older than `grace_period`.
     pub fn new(connections_max: usize, grace_period: Duration) -> Arc<Self> {
-        Arc::new(Self { connections_max, grace_period, state: Mutex::default() })
+        Arc::new(Self { connections_max: connections_max.into(), grace_period, state: Mutex::default() })
+    }
+
+    /// Changes the limit. Connections above it stay open.
+    pub fn set_limit(&self, connections_max: usize) {
+        self.connections_max.store(connections_max, Ordering::Relaxed);
     }
 
     /// Admits a connection, or returns `None` if it must be refused.
     pub fn admit(self: &Arc<Self>) -> Option<(Ticket, Displaced)> {
         let mut state = self.state.lock();
-        if state.authenticated + state.unauthenticated.len() >= self.connections_max {
+        if state.authenticated + state.unauthenticated.len() >= self.connections_max.load(Ordering::Relaxed) {
             let oldest = state.unauthenticated.first_entry();
             let (_, close) = oldest.filter(|oldest| oldest.get().0.elapsed() >= self.grace_period)?.remove();
             // The connection may be closing already.
@@ -91,7 +97,8 @@ impl Ticket {
         let token = if caller.rules().is_some() { caller.name() } else { "" };
         let mut state = self.admission.state.lock();
         let own = state.by_token.get(token).copied().unwrap_or(0);
-        let free = self.admission.connections_max.saturating_sub(state.authenticated + 1);
+        let free =
+            self.admission.connections_max.load(Ordering::Relaxed).saturating_sub(state.authenticated + 1);
         if !token.is_empty() && own > TOKEN_CONNECTIONS_PER_FREE * free {
             return Err(TooManyConnections(own));
         }

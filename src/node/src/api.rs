@@ -42,7 +42,7 @@ impl Node {
         client_memory: Arc<ClientMemory>,
     ) -> Self {
         let storage = Arc::new(storage);
-        let config = storage.config.clone();
+        let config = storage.config();
         let authenticator = Arc::new(authenticator);
         let requests = Requests::new(storage.clone());
         let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
@@ -85,9 +85,9 @@ impl Node {
         self.inner.storage.id
     }
 
-    /// Returns the configuration of this node.
-    pub fn config(&self) -> &Config {
-        &self.inner.storage.config
+    /// Returns the configuration in effect on this node.
+    pub fn config(&self) -> Arc<Config> {
+        self.inner.storage.config()
     }
 
     /// Returns the scheme of the node's HTTP API: `http` or `https`.
@@ -223,7 +223,7 @@ impl Node {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
             }
             ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
-            ValuePart::Metadata | ValuePart::DryRun(_) => 0,
+            ValuePart::Metadata | ValuePart::DryRun(_) | ValuePart::Preview => 0,
         }
     }
 

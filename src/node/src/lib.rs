@@ -60,7 +60,7 @@ pub use meta_group::scripts::Scripts;
 use meta_group::store::MetadataStore;
 pub use meta_group::tokens::{TokenRequest, Tokens};
 pub use metadata::backup_schedule::BackupSchedule;
-pub use metrics::process::cpu_seconds;
+pub use metrics::process::{cpu_seconds, system_memory_bytes};
 pub use mirror::transfer::{MirroredParts, is_mirrored_part};
 pub use mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,

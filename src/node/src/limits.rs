@@ -172,17 +172,11 @@ pub fn log_memory_max(memory_max: u64) -> u64 {
 /// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas of the
 /// node's other groups.
 pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
-/// Maximum log size between snapshots of a large group, as a multiple of `snapshot-log`.
-pub const SNAPSHOT_LOG_TIMES_MAX: u64 = 4;
-/// Number of changes after which a group takes a snapshot, however little log they take.
-/// [`SNAPSHOT_CHANGES_DIVISOR`] raises it for large groups.
+/// Number of changes after which a group takes a snapshot, however little log they take. A group with more keys waits for one
+/// change for each key.
 pub const SNAPSHOT_CHANGES: u64 = 500_000;
-/// A group takes a snapshot once its changes reach its key count divided by this number, if that is more than
-/// [`SNAPSHOT_CHANGES`].
-pub const SNAPSHOT_CHANGES_DIVISOR: u64 = 4;
-/// Maximum log that is kept for a follower while it receives a snapshot, as a multiple of the log that makes
-/// the next snapshot due.
-pub const SNAPSHOT_PINNED_LOG_FACTOR_MAX: u64 = 4;
+/// During a bulk load, snapshots wait for this multiple of `snapshot-log` and of [`SNAPSHOT_CHANGES`].
+pub const SNAPSHOT_FILLING_FACTOR: u64 = 4;
 /// Map growth in bytes per [`SNAPSHOT_CHECK_INTERVAL`] at which a node counts as bulk-loading.
 pub const FILLING_BYTES_MIN: u64 = 8 << 20;
 /// A snapshot is not replaced for its age alone while the new log is smaller than the snapshot divided by
@@ -195,8 +189,10 @@ pub const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(60);
 pub const SNAPSHOT_STAGGER_STEPS: u32 = 16;
 /// Delay before a node repeats its request for a peer's snapshot.
 pub const REPAIR_RETRY: Duration = Duration::from_millis(500);
-/// Timeout for receiving a peer's snapshot for a repair. The transfer fails much earlier if no chunk arrives.
-pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long the repair of a corrupt snapshot waits without a message from the peer, which may first have to take a snapshot.
+pub const REPAIR_STALLED_MAX: Duration = Duration::from_secs(3600);
+/// The timeout of the request for that snapshot. Only [`REPAIR_STALLED_MAX`] is meant to end it.
+pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a leader queries the other voters for full disks, which is also the timeout of that query.

@@ -113,7 +113,7 @@ pub(crate) fn group_quota(
 
 /// Returns the memory available for keys under a node's memory limit, after subtracting the log and the
 /// reserve.
-fn keys_bytes_max(memory_max: u64) -> u64 {
+pub fn keys_bytes_max(memory_max: u64) -> u64 {
     memory_max - log_memory_max(memory_max) - memory_max / MEMORY_RESERVE_DIVISOR
 }
 

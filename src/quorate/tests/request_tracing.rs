@@ -38,7 +38,7 @@ async fn logs(process: &Process, id: &str, expected: &[(&str, &[&str])]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_id_is_logged_on_every_node_involved() {
-    let leader = Process::start_with(&[TRACED]);
+    let leader = Process::start_with(&[TRACED, "--rebalance=no"]);
     leader.ready().await;
     // This node has no replicas, so it forwards every request.
     let other = leader.join(2, &[TRACED]).await;

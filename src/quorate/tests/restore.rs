@@ -100,3 +100,28 @@ async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("is now the namespace `mail`"));
     assert_eq!(redis.call("exists letter").await, ":1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exact_restore_that_would_evict_is_refused_beforehand() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for key in 0..40 {
+        redis.call(&format!("setrange {key} 100000 x")).await;
+    }
+    text(&cluster, &["backup", "create", location], b"");
+    call_all(&mut redis, &["flushall", "set newer 1"]).await;
+    let restore = ["backup", "restore", location, "--exact", "--yes"];
+    for quotas in [r#"{"keys_max":39,"eviction":"lru"}"#, r#"{"keys_max":40,"memory_max_bytes":2000000}"#] {
+        cluster.client(0).patch("/v1/namespaces/default", quotas).await.json(200);
+        let refused = run(&cluster, &restore, b"");
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("needs a quota of"),
+            "{quotas}: {refused:?}"
+        );
+        assert_eq!((refused.status.code(), redis.call("keys *").await.as_str()), (Some(4), r#"["newer"]"#));
+    }
+    cluster.client(0).patch("/v1/namespaces/default", r#"{"memory_max_bytes":5000000}"#).await.json(200);
+    text(&cluster, &restore, b"");
+    assert_eq!(redis.call("dbsize").await, ":40");
+}

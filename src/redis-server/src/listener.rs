@@ -58,6 +58,9 @@ impl Resp {
         let mut connections = JoinSet::new();
         let admission = Admission::new(self.shared.config.resp_connections, CLIENT_GRACE_PERIOD);
         let admit = |stream, connections: &mut JoinSet<()>| {
+            if let Some(node) = self.shared.starting.node() {
+                admission.set_limit(node.config().resp_connections);
+            }
             let Some((ticket, displaced)) = admission.admit() else {
                 return reject(&stream, &acceptor, &self.shared);
             };

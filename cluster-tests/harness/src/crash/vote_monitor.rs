@@ -140,8 +140,10 @@ mod tests {
         let mut votes = Votes::default();
         for &(node, term, leader) in shown {
             let (voters, learners) = (vec![], vec![]);
-            votes
-                .observe(node, &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0 });
+            votes.observe(
+                node,
+                &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0, health: None },
+            );
         }
         votes.regressions.len()
     }

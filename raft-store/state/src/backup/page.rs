@@ -196,7 +196,8 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings.
+    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings, whose
+    /// length is that of the chunks.
     pub fn discard_large_values(&mut self) {
         self.discards = true;
     }
@@ -243,7 +244,10 @@ impl PageReader {
 
     /// Adds a chunk. Returns its key if it is the last one.
     fn push(&mut self, chunk: &[u8]) -> Result<Option<BackupKey>, DecodeError> {
-        let (_, assembler) = self.large.as_mut().ok_or(DecodeError::Invalid("chunk: it has no key"))?;
+        let (key, assembler) = self.large.as_mut().ok_or(DecodeError::Invalid("chunk: it has no key"))?;
+        if let Some(entry) = key.copied.entry.as_mut().filter(|_| self.discards) {
+            entry.len += chunk.len() as u64;
+        }
         let is_complete = assembler.push(chunk)?;
         let Some((mut key, assembler)) = self.large.take_if(|_| is_complete) else { return Ok(None) };
         if let Some(entry) = &mut key.copied.entry

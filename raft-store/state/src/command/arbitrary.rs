@@ -140,7 +140,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         3 => slot_migration_step(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
         1 => set_ttl_policies(),
-        1 => Just(Command::SkipVersions(SkipVersions)),
+        1 => prop::sample::select(vec![Command::SkipVersions(SkipVersions), Command::Verify(super::Verify { id: 7 })]),
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),

@@ -53,6 +53,7 @@ mod txn;
 mod txn_decision;
 mod txn_prepare;
 mod value_compression;
+mod verify;
 mod work;
 
 pub use append::Append;
@@ -103,6 +104,7 @@ pub use txn_prepare::{Finish, Prepare, TxnId};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub use value_compression::CompressionThreshold;
 pub(crate) use value_compression::{decompress, uncompressed_len};
+pub use verify::Verify;
 
 pub use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
@@ -207,6 +209,8 @@ commands! {
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.
     SkipVersions,
+    /// Marks the entry after which every replica hashes its state.
+    Verify,
     /// Settle the outcome of a proposal whose reply was lost.
     Recover,
     /// Commit a transaction on behalf of other nodes, and store their results.

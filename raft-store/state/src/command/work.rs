@@ -77,7 +77,7 @@ impl ValuePart {
     pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
         match self {
             Self::Call(call) => call.work_bytes(scan_bytes),
-            Self::Range(_) | Self::DryRun(_) => scan_bytes(),
+            Self::Range(_) | Self::DryRun(_) | Self::Preview => scan_bytes(),
             Self::Full | Self::Metadata | Self::UnlessLarge | Self::UpTo(_) => 0,
         }
     }

@@ -111,10 +111,11 @@ impl FoundRecord<'_> {
         };
         let should_decompress = !is_full && self.record.is_compressed;
         // A metadata read needs only the length, so skip the decompression.
-        let stored = if should_decompress && *part != ValuePart::Metadata {
-            self.uncompressed()
-        } else {
-            Ok(self.value().into())
+        let stored = match part {
+            _ if !should_decompress => Ok(self.value().into()),
+            ValuePart::Metadata => Ok(Cow::default()),
+            ValuePart::Preview if self.uncompressed_len() > HEAVY_STRING_BYTES as u64 => Ok(Cow::default()),
+            _ => self.uncompressed(),
         };
         // A corrupt value cannot be sliced. Return all of it, so that the reader detects the corruption.
         let Ok(stored) = stored else { return self.to_entry() };
@@ -147,8 +148,9 @@ impl FoundRecord<'_> {
             ValuePart::UnlessLarge => self.record.value_len <= SMALL_COLLECTION_BYTES_MAX,
             part => *part == ValuePart::Full,
         };
+        let len = if matches!(part, ValuePart::Preview) { collection.len() } else { self.record.value_len };
         let included = if is_included { collection.into_owned() } else { collection.kind().empty() };
-        self.record.to_entry(value, self.record.value_len as u64, Content::Collection(included))
+        self.record.to_entry(value, len as u64, Content::Collection(included))
     }
 
     pub(crate) fn collection(&self) -> Option<Cow<'_, Collection>> {

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::key::Key;
+use quorate_base::limits::PREVIEW_BYTES;
 use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 
 use super::IndexRange;
@@ -29,6 +31,9 @@ pub enum ValuePart {
     DryRun(Vec<CollectionCall>),
     /// The entire value if its [length](Entry::len) is at most this many bytes, and otherwise only the metadata.
     UpTo(u64),
+    /// The first [`PREVIEW_BYTES`] of a string, unless it is slow to decompress. For a collection, the [length](Entry::len)
+    /// is the number of its elements. Such a read is no access: it makes the key neither hot nor recently used.
+    Preview,
 }
 
 impl ValuePart {
@@ -38,6 +43,7 @@ impl ValuePart {
             Self::Full | Self::UnlessLarge => value,
             Self::UpTo(bytes) if value.len() as u64 <= *bytes => value,
             Self::UpTo(_) | Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
+            Self::Preview => &value[..value.len().min(PREVIEW_BYTES)],
             Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
     }
@@ -58,6 +64,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
             call.encode(out);
         }
         ValuePart::UnlessLarge => out.push(4),
+        ValuePart::Preview => out.push(7),
         ValuePart::UpTo(bytes) => {
             out.push(6);
             put_varint(out, *bytes);
@@ -83,6 +90,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
             ValuePart::DryRun((0..count).map(|_| CollectionCall::decode(input)).collect::<Result<_, _>>()?)
         }
         6 => ValuePart::UpTo(input.varint()?),
+        7 => ValuePart::Preview,
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }
@@ -143,6 +151,14 @@ impl Entry {
             Content::Compressed(_) => self.len as usize,
             _ => self.stored_bytes(),
         }
+    }
+
+    /// Estimates the memory that the entry takes under `key`, in bytes. An omitted string counts with its length.
+    pub fn memory_bytes(&self, key: &Key) -> u64 {
+        /// The flags, lengths, version and times of a typical record.
+        const NUMBERS_BYTES: usize = 20;
+        let value_len = if self.stored_bytes() == 0 { self.len as usize } else { self.stored_bytes() };
+        super::usage::cost_of_parts(key.as_bytes().len() + NUMBERS_BYTES, value_len, self.deadline.is_some())
     }
 
     /// Returns the encoded size of the value in bytes, without decompressing it.

@@ -16,10 +16,11 @@
 
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use quorate_base::slot::{Slot, slot_of};
+use quorate_base::slot::{SLOTS, Slot, slot_of};
+use serde::{Deserialize, Serialize};
 
 use crate::chunk::{Value, ValueWriter};
-use crate::map::{FrozenMap, Leaf, TtlMap};
+use crate::map::{FoundRecord, FrozenMap, Leaf, TtlMap};
 
 mod header;
 mod reader;
@@ -71,12 +72,7 @@ impl ChunkWriter {
                     chunk.extend_from_slice(entry.record.head);
                     self.next += 1;
                     if entry.record.value_len > self.value_chunk_bytes {
-                        // The record already has the content type of a string.
-                        let value = match entry.collection() {
-                            Some(collection) => Value::from(collection.into_owned()),
-                            None => Value::from(entry.to_entry().value),
-                        };
-                        let writer = ValueWriter::new(value, self.value_chunk_bytes);
+                        let writer = ValueWriter::new(value_of(&entry), self.value_chunk_bytes);
                         self.value = Some((slot_of(entry.record.key.user_key), writer));
                         return;
                     }
@@ -112,18 +108,55 @@ impl Iterator for ChunkWriter {
     }
 }
 
+/// Returns an entry's value without its content type, which the record has.
+fn value_of(entry: &FoundRecord<'_>) -> Value {
+    match entry.collection() {
+        Some(collection) => Value::from(collection.into_owned()),
+        None => Value::from(entry.to_entry().value),
+    }
+}
+
+/// Checksums of the whole replicated state. They are equal for replicas that applied the same entries, whatever snapshots
+/// they were restored from. They detect corruption and bugs, but do not protect against an adversary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    /// The CRC-32 of everything but the entries.
+    pub header: u32,
+    /// The CRC-32 of the entries of each slot, as a snapshot stores them.
+    pub slots: Vec<u32>,
+}
+
 impl FrozenMap {
-    /// Returns a checksum of the whole replicated state. It is equal for replicas that applied the same
-    /// entries, whatever snapshots they were restored from. The upper half is the CRC-32 of the snapshot's
-    /// bytes, and the lower half is their number (modulo 2³²). The function reads every byte. The checksum
-    /// detects corruption and bugs, but does not protect against an adversary.
-    pub fn digest(self) -> u64 {
-        let (mut crc, mut len) = (crc32fast::Hasher::new(), 0u64);
-        for chunk in ChunkWriter::with_value_chunks(self, SNAPSHOT_CHUNK_BYTES) {
-            crc.update(&chunk);
-            len += chunk.len() as u64;
+    /// Reads every byte of the state. Each slot is released once it is read, as in a snapshot.
+    pub fn digests(self) -> Digests {
+        let mut crc = crc32fast::Hasher::new();
+        header::chunks(&self, SNAPSHOT_CHUNK_BYTES).for_each(|chunk| crc.update(&chunk));
+        let mut digests = Digests { header: crc.finalize(), slots: vec![0; usize::from(SLOTS)] };
+        let slots: Vec<Slot> = self.slots.tables().map(|(slot, _)| slot).collect();
+        let mut value = Vec::new();
+        for (slot, table) in slots.into_iter().zip(self.slots.into_tables()) {
+            let mut crc = crc32fast::Hasher::new();
+            for entry in table.leaves().flat_map(|leaf| (0..leaf.count()).map(|at| leaf.at(at))) {
+                crc.update(entry.record.head);
+                if entry.record.value_len > SNAPSHOT_CHUNK_BYTES {
+                    ValueWriter::new(value_of(&entry), SNAPSHOT_CHUNK_BYTES)
+                        .for_each(|chunk| crc.update(&chunk));
+                } else {
+                    value.clear();
+                    entry.put_value(&mut value);
+                    crc.update(&value);
+                }
+            }
+            digests.slots[usize::from(slot)] = crc.finalize();
         }
-        u64::from(crc.finalize()) << 32 | (len & u64::from(u32::MAX))
+        digests
+    }
+
+    /// Returns the [`Digests`] as one number.
+    pub fn digest(self) -> u64 {
+        let Digests { header, slots } = self.digests();
+        let bytes: Vec<u8> = slots.into_iter().flat_map(u32::to_le_bytes).collect();
+        u64::from(header) << 32 | u64::from(crc32fast::hash(&bytes))
     }
 }
 

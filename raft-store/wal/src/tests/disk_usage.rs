@@ -3,6 +3,7 @@
 use quorate_base::GroupId;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
+use crate::disk::Disk as _;
 use crate::operation::LogChange;
 use crate::options::WalOptions;
 use crate::testing::FaultyDisk;
@@ -193,4 +194,20 @@ fn a_batch_larger_than_a_segment_gets_a_larger_one() {
     assert!(wal.flush());
     write(&mut wal, 1, 3..5);
     assert_eq!(TestWal::open(&disk).unwrap().read(1).unwrap(), wal.read(1).unwrap());
+}
+
+#[test]
+fn purged_segments_are_reused_up_to_a_limit() {
+    let disk = FaultyDisk::default();
+    let files = || disk.list().unwrap().len();
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.supply.state.lock().spare_bytes = Some(u64::MAX);
+    write(&mut wal, 1, 0..200);
+    let peak = files();
+    purge(&mut wal, 1, 199);
+    write(&mut wal, 1, 200..300);
+    assert_eq!(files(), peak, "the log grows into its old segments");
+    wal.supply.state.lock().spare_bytes = Some(0);
+    purge(&mut wal, 1, 299);
+    assert!(files() < peak / 2, "{} of {peak}", files());
 }

@@ -117,7 +117,7 @@ fn leaders(groups: &[GroupSummary]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::HealthView;
+    use quorate_common::health::HealthView;
 
     use super::*;
 
@@ -141,6 +141,7 @@ mod tests {
             voters: vec![1],
             learners: Vec::new(),
             slots: 0,
+            health: None,
         };
         let cluster = ClusterView {
             cluster_id: "c".into(),
@@ -149,8 +150,8 @@ mod tests {
             nodes: Vec::new(),
             groups: vec![group(0, Some(1)), group(1, None)],
             slots: Vec::new(),
-            health: HealthView { nodes_up: 2, groups_ok: 1, slots_served: 0 },
-            backups: None,
+            health: HealthView { nodes_up: 2, groups_ok: 1, ..HealthView::default() },
+            ..ClusterView::default()
         };
         let text = line(Some(&cluster), 3, Some(5), Some(12.4));
         assert_eq!(text, "2/3 nodes up   leaders 0:1 1:-   5 keys   12 writes/s");

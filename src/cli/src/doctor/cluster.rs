@@ -1,16 +1,18 @@
 //! The cluster checks of `quorate doctor`, based on the status that the cluster reports.
+//!
+//! A hint never advises a step that needs a missing quorum, or a restart that would cost a group its quorum.
 
 use std::collections::BTreeSet;
 
+use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
 use quorate_cli_base::text_format::format_bytes;
-use quorate_common::api_types::{ClusterView, GroupView, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView};
+use quorate_common::health::{GroupHealth, HealthState, named};
 
 use super::Finding;
 use crate::capacity::node_memory;
 
-/// The number of entries that a replica may lag behind its leader without being reported.
-const LAG_MAX: u64 = 10_000;
 const DISK_FREE_MIN: u64 = 1 << 30;
 /// The percentage of the memory limit above which a node counts as nearly full.
 const MEMORY_USED_MAX: u64 = 80;
@@ -26,24 +28,42 @@ const PLANNED_FACTOR_MAX: u64 = 2;
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 const DAY_MS: i64 = 86_400_000;
 
-pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
+pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified: bool) -> Vec<Finding> {
     let nodes = &cluster.nodes;
     let checks = [
-        nodes_up(nodes),
+        nodes_up(cluster),
         links(cluster),
-        leaders(cluster, groups),
-        quorum(groups),
-        lag(groups),
-        disk(nodes),
-        memory(nodes),
-        planned(nodes, groups),
+        leaders(cluster),
+        quorum(cluster),
+        consistency(cluster, has_verified),
+        disk(cluster),
+        memory(cluster),
+        planned(cluster, groups),
         repair(nodes),
-        versions(nodes),
+        versions(cluster),
         clocks(nodes),
         certificates(nodes),
         vec![backups(cluster)],
     ];
     checks.into_iter().flatten().collect()
+}
+
+/// Returns a hint that changes the cluster, which is possible only while every group has a quorum.
+fn needing_quorum(cluster: &ClusterView, hint: &str) -> String {
+    match cluster.groups_in(HealthState::Unavailable).as_slice() {
+        [] => hint.to_owned(),
+        lost => format!("first restore the quorum of {}; then {hint}", named("group", lost)),
+    }
+}
+
+/// Returns a hint that stops one of these nodes.
+fn needing_stop(cluster: &ClusterView, nodes: &[NodeId], hint: &str) -> String {
+    match nodes.iter().find(|&&node| !cluster.groups_needing(node).is_empty()) {
+        Some(node) => format!(
+            "a group would stop without node {node}, so wait until `quorate node ok-to-stop {node}` succeeds; then {hint}"
+        ),
+        None => hint.to_owned(),
+    }
 }
 
 /// A check that reports every problem it finds, or else that it has passed.
@@ -70,13 +90,26 @@ fn is_reachable(node: &&NodeView) -> bool {
     node.state != "down"
 }
 
-fn nodes_up(nodes: &[NodeView]) -> Vec<Finding> {
-    let mut check = Check::new("nodes");
+fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
+    let (mut check, nodes) = (Check::new("nodes"), &cluster.nodes);
     let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
-    for NodeView { id, http, .. } in nodes.iter().filter(|node| !is_reachable(node)) {
+    for NodeView { id, http, peer, .. } in nodes.iter().filter(|node| !is_reachable(node)) {
+        if let Some(new) = nodes.iter().filter(is_reachable).find(|other| other.peer == *peer) {
+            let hint = "wait: the cluster removes it after the repair, unless rebalancing is paused";
+            check.problem(format!("node {id} ({http}) has been replaced by node {}; {up}", new.id), hint);
+            continue;
+        }
+        let if_lost = match cluster.groups_in(HealthState::Unavailable).as_slice() {
+            [] => format!(
+                "if its machine is lost, run: quorate node remove {id}, then add a node with a new id"
+            ),
+            lost => format!(
+                "it cannot be removed without a quorum in {}; if a majority is lost for good, see docs/operations/runbook.md",
+                named("group", lost)
+            ),
+        };
         let hint = format!(
-            "start the node; if its address has changed, pass another node's address in --seeds; \
-             if its machine is lost, run: quorate node remove {id}, then add a node with a new id"
+            "start the node; if its address has changed, pass another node's address in --seeds; {if_lost}"
         );
         check.problem(format!("node {id} ({http}) does not respond; {up}"), hint);
     }
@@ -103,13 +136,12 @@ fn links(cluster: &ClusterView) -> Vec<Finding> {
     check.or_passed("no link between two running nodes is broken or slow")
 }
 
-fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
-    let mut check = Check::new("leaders");
-    for group in groups.iter().filter(|group| group.summary.leader.is_none()) {
-        let voters = &group.summary.voters;
+fn leaders(cluster: &ClusterView) -> Vec<Finding> {
+    let (mut check, groups) = (Check::new("leaders"), &cluster.groups);
+    for GroupSummary { id, voters, .. } in groups.iter().filter(|group| group.leader.is_none()) {
         let majority = voters.len() / 2 + 1;
         let hint = format!("{majority} of the nodes {voters:?} must be running and able to reach each other");
-        check.problem(format!("group {} has no leader", group.summary.id), hint);
+        check.problem(format!("group {id} has no leader"), hint);
     }
     for node in &cluster.nodes {
         let missed = cluster.leaders_missed_by(node);
@@ -119,55 +151,93 @@ fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
         }
     }
     let served = cluster.health.slots_served;
-    if check.problems.is_empty() && served != u32::from(SLOTS) {
+    if cluster.groups_in(HealthState::Unavailable).is_empty() && served != u32::from(SLOTS) {
         let detail = format!("{served} of {SLOTS} slots are served");
         check.problem(detail, "check again shortly; if it persists: quorate group list");
     }
     check.or_passed(format!("{0}/{0} groups have a leader", groups.len()))
 }
 
-/// Finds groups that lose their quorum if one more voter fails. A single voter may be intentional.
-fn quorum(groups: &[GroupView]) -> Vec<Finding> {
+/// Reports the health of the groups that have a leader. That a group has none has already been reported.
+fn quorum(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("quorum");
-    for group in groups.iter().filter(|group| group.summary.leader.is_some()) {
-        let voters = &group.summary.voters;
-        let healthy_count = group.healthy_voters().count();
-        let missing: Vec<&u64> =
-            voters.iter().filter(|&&node| group.healthy_voters().all(|up| up != node)).collect();
-        if voters.len() > 1 && healthy_count <= voters.len() / 2 + 1 && !missing.is_empty() {
-            let detail = format!(
-                "group {}: {healthy_count} of {} voters are healthy; one more failure stops the group",
-                group.summary.id,
-                voters.len()
+    let mut fragile = 0;
+    for group in cluster.groups.iter().filter(|group| group.leader.is_some()) {
+        let Some(health) = &group.health else { continue };
+        fragile += usize::from(!health.essential.is_empty());
+        if health.state != HealthState::Available {
+            let keep = if health.essential.is_empty() {
+                String::new()
+            } else {
+                format!("do not stop {}; ", named("node", &health.essential))
+            };
+            check.problem(
+                format!("group {}: {}", group.id, health.reason),
+                keep + &remedy(cluster, group, health),
             );
-            check.problem(detail, format!("restart nodes {missing:?} before you stop any other node"));
         }
     }
-    // Only a leader knows which voters are healthy. That a group has no leader has already been reported.
-    if groups.iter().any(|group| group.summary.leader.is_none()) {
+    if cluster.groups.iter().any(|group| group.leader.is_none()) {
         return check.problems;
     }
-    check.or_passed(match groups.iter().filter(|group| group.summary.voters.len() == 1).count() {
+    check.or_passed(match fragile {
         0 => "every group tolerates the failure of one voter".to_owned(),
-        alone => format!("{alone} groups have a single replica, so they do not tolerate a node failure"),
+        _ => format!(
+            "{fragile} groups have fewer than three voters by design, so they do not tolerate a node failure"
+        ),
     })
 }
 
-fn lag(groups: &[GroupView]) -> Vec<Finding> {
-    let mut check = Check::new("lag");
-    for GroupView { summary, replicas, .. } in groups {
-        for replica in replicas.iter().filter(|replica| replica.lag > LAG_MAX) {
-            let detail =
-                format!("node {} is {} entries behind in group {}", replica.node, replica.lag, summary.id);
-            let hint = "wait if the node has just started; otherwise check its network, and run `quorate doctor --data-dir DIR` on it";
-            check.problem(detail, hint);
-        }
+fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> String {
+    if let Some(own) = cluster.transfers.iter().find(|own| own.group == group.id) {
+        return format!("wait for node {} ({})", own.node, own.transfer);
     }
-    check.or_passed(format!("no replica is more than {LAG_MAX} entries behind its leader"))
+    let missing: Vec<NodeId> =
+        group.voters.iter().copied().filter(|node| !health.caught_up.contains(node)).collect();
+    let is_up = |id: &NodeId| cluster.nodes.iter().any(|node| node.id == *id && node.is_up());
+    let hosts = cluster.nodes.iter().filter(|node| node.state == "active").count();
+    if missing.iter().any(is_up) {
+        format!(
+            "wait if {} has just started; otherwise check its network and its disk",
+            named("node", &missing)
+        )
+    } else if !missing.is_empty() {
+        format!("start or replace {}", named("node", &missing))
+    } else if hosts < cluster.replication_factor {
+        needing_quorum(
+            cluster,
+            &format!(
+                "add a node; if {hosts} are intended, run: quorate rebalance --replication-factor {hosts}"
+            ),
+        )
+    } else {
+        needing_quorum(cluster, "run `quorate rebalance`, which adds the missing replicas and waits for them")
+    }
 }
 
-fn disk(nodes: &[NodeView]) -> Vec<Finding> {
-    let mut check = Check::new("disk");
+fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {
+    let (mut check, view) = (Check::new("verify"), &cluster.consistency);
+    for mismatch in &view.mismatches {
+        let hint = "take a backup and replace the replicas that differ: see QuorateGroupInconsistent in docs/operations/runbook.md";
+        check.problem(
+            mismatch.to_string(),
+            needing_quorum(cluster, &needing_stop(cluster, &mismatch.nodes, hint)),
+        );
+    }
+    let incomplete = format!("not every replica of {} was compared", named("group", &view.incomplete));
+    if has_verified && !view.incomplete.is_empty() {
+        check.problem(incomplete.clone(), "run it again once all replicas are up and caught up");
+    }
+    let now_ms = cluster.nodes.iter().find_map(|node| node.clock_ms).unwrap_or(0);
+    check.or_passed(match view.checked_ms.map(|at_ms| now_ms.saturating_sub(at_ms) / 1000) {
+        None => "the replicas have not been compared yet; `quorate doctor --verify` does so".to_owned(),
+        Some(ago_s) if view.incomplete.is_empty() => format!("all replicas were equal {ago_s} s ago"),
+        Some(ago_s) => format!("no difference was found {ago_s} s ago, but {incomplete}"),
+    })
+}
+
+fn disk(cluster: &ClusterView) -> Vec<Finding> {
+    let (mut check, nodes) = (Check::new("disk"), &cluster.nodes);
     for node in nodes.iter().filter(is_reachable) {
         let used = node.disk_bytes.unwrap_or(0);
         if let Some(reason) = &node.disk_full {
@@ -178,38 +248,44 @@ fn disk(nodes: &[NodeView]) -> Vec<Finding> {
             // already uses.
             let detail =
                 format!("node {} has {} free and uses {}", node.id, format_bytes(free), format_bytes(used));
-            check.problem(detail, "enlarge the disk, or move groups to other nodes, before it is full");
+            check.problem(
+                detail,
+                needing_quorum(cluster, "enlarge the disk, or move groups to other nodes, before it is full"),
+            );
         }
     }
     check.or_passed("every node has enough free space")
 }
 
-fn memory(nodes: &[NodeView]) -> Vec<Finding> {
-    let mut check = Check::new("memory");
+fn memory(cluster: &ClusterView) -> Vec<Finding> {
+    let (mut check, nodes) = (Check::new("memory"), &cluster.nodes);
     for node in nodes.iter().filter(is_reachable) {
         let Some((used, limit)) = node.memory_bytes.zip(node.memory_max_bytes) else { continue };
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
         if u128::from(used) * 100 > u128::from(limit) * u128::from(share_max) {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
-            let hint = "let any key be evicted (quorate namespace set default --eviction allkeys-s3-fifo), raise --memory-max, \
-                 or add a node and move groups; above the limit writes are refused";
-            check.problem(detail, hint);
+            let hint = "let any key be evicted (quorate namespace set default --eviction allkeys-s3-fifo), raise the limit \
+                 (quorate config set memory-max), or add a node; above the limit writes are refused";
+            check.problem(detail, needing_quorum(cluster, hint));
         }
     }
     check.or_passed("every node has enough free memory, or evicts keys")
 }
 
 /// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
-fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
-    let mut check = Check::new("plan");
+fn planned(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
+    let (mut check, nodes) = (Check::new("plan"), &cluster.nodes);
     for &NodeView { id, memory_bytes, .. } in nodes.iter().filter(is_reachable) {
         let Some(used) = memory_bytes else { continue };
-        let hosted = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == id));
+        let hosted = groups
+            .iter()
+            .filter(|group| group.summary.voters.contains(&id) || group.summary.learners.contains(&id));
         let planned = node_memory(hosted.filter_map(|group| group.bytes).sum());
         if used > planned * PLANNED_FACTOR_MAX {
             let [used, planned] = [used, planned].map(format_bytes);
-            let hint = "a backup or snapshot in progress retains old pages; if this persists, restart the node \
-                 and report a bug";
+            let restart = needing_stop(cluster, &[id], "restart the node and report a bug");
+            let hint =
+                format!("a backup or snapshot in progress retains old pages; if this persists, {restart}");
             check.problem(format!("node {id} uses {used}, but the estimate for its keys is {planned}"), hint);
         }
     }
@@ -234,12 +310,17 @@ fn repair(nodes: &[NodeView]) -> Vec<Finding> {
     check.or_passed("no replica needs repair")
 }
 
-fn versions(nodes: &[NodeView]) -> Vec<Finding> {
-    let mut check = Check::new("versions");
+fn versions(cluster: &ClusterView) -> Vec<Finding> {
+    let (mut check, nodes) = (Check::new("versions"), &cluster.nodes);
     let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
     let named = all.into_iter().collect::<Vec<_>>();
     if named.len() > 1 {
-        let hint = "finish the rolling upgrade: restart one node at a time, and wait until it is ready";
+        let running: Vec<NodeId> = nodes.iter().filter(is_reachable).map(|node| node.id).collect();
+        let hint = needing_stop(
+            cluster,
+            &running,
+            "finish the rolling upgrade: restart one node at a time, and wait until it is ready",
+        );
         check.problem(format!("the nodes run different versions: {}", named.join(" and ")), hint);
     }
     check.or_passed(format!("all nodes run {}", named.join(", ")))
@@ -289,8 +370,11 @@ fn backups(cluster: &ClusterView) -> Finding {
         Some(status) if status.state.is_problem() => Finding::problem(
             "backups",
             format!("scheduled backups are {}: {}", status.state.name(), status.detail),
-            "repair the location, or lengthen the interval if a backup takes longer; then test and retry with: \
-             quorate backup schedule LOCATION --every TIME --keep TIME",
+            needing_quorum(
+                cluster,
+                "repair the location, or lengthen the interval if a backup takes longer; then test and retry \
+             with: quorate backup schedule LOCATION --every TIME --keep TIME",
+            ),
         ),
         Some(status) => Finding::passed("backups", status.detail.as_str()),
     }

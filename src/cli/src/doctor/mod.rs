@@ -1,7 +1,7 @@
 //! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
 //! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`host_checks`]). It changes
-//! nothing, apart from a temporary file in that directory. The exit code is 0 if all checks pass, and 1
+//! no data or setting, and writes only a temporary file in that directory. The exit code is 0 if all checks pass, and 1
 //! otherwise.
 
 mod cluster;
@@ -11,18 +11,22 @@ use std::path::PathBuf;
 
 use quorate_cli_base::api_client::{CliRequest, UNREACHABLE};
 use quorate_cli_base::command_context::ApiSession;
-use quorate_cli_base::error::Failure;
+use quorate_cli_base::error::{Failure, Subject};
 use quorate_cli_base::output::Format;
 use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
-use crate::status;
+use crate::operation::OperationStart;
+use crate::{operation, status};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
     /// Check this directory, its disk and this machine's limits instead of the cluster
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Also compare the replicas of every group now; each reads all its data once
+    #[arg(long, conflicts_with = "data_dir")]
+    verify: bool,
 }
 
 /// The result of one check.
@@ -46,10 +50,24 @@ impl Finding {
 }
 
 pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(), Failure> {
-    let findings = match &args.data_dir {
+    let mut verified = Ok(());
+    if args.verify {
+        let start = OperationStart::post("/v1/cluster/verify", serde_json::json!({}), Subject::Cluster);
+        verified = operation::run_quietly(&mut session, start, "verifying").await;
+    }
+    let mut findings = match &args.data_dir {
         Some(dir) => host_checks::examine(dir),
-        None => check_cluster(&session).await.unwrap_or_else(|failure| vec![cluster_unavailable(&failure)]),
+        None => check_cluster(&session, args.verify)
+            .await
+            .unwrap_or_else(|failure| vec![cluster_unavailable(&failure)]),
     };
+    if let Err(failure) = verified {
+        findings.push(Finding::problem(
+            "verify",
+            failure.message(),
+            "solve the other problems, and run it again",
+        ));
+    }
     session.output.line(&report(session.output.format, &findings))?;
     let problems = findings.iter().filter(|finding| !finding.ok).count();
     if problems == 0 {
@@ -59,11 +77,11 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
     Err(Failure::error(format!("{problems} problem{end} found"), ""))
 }
 
-async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
+async fn check_cluster(session: &ApiSession, has_verified: bool) -> Result<Vec<Finding>, Failure> {
     let view = session.client.call(status::request()).await?.read()?;
     let groups = CliRequest::get("/v1/cluster/groups");
     let groups: Vec<GroupView> = session.client.call(groups).await?.rows("groups")?;
-    Ok(cluster::examine(&view, &groups))
+    Ok(cluster::examine(&view, &groups, has_verified))
 }
 
 fn cluster_unavailable(failure: &Failure) -> Finding {

@@ -48,7 +48,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         process_setup::exit_with_parent(parent)?;
     }
-    let (settings, _) = args.sources.settings()?;
+    let (mut settings, sources) = args.sources.settings()?;
+    settings.node.sources = sources;
+    settings.node.memory_max_ceiling = process_setup::memory_max_ceiling();
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
     let runtime = process_setup::runtime(settings.threads)?;

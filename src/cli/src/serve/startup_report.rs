@@ -25,7 +25,7 @@ pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>
                 warn!("{wait}");
                 reported_at = Instant::now();
             }
-            None if node.status().ready().ready => break,
+            None if node.status().serving().ready => break,
             _ => {}
         }
     }

@@ -8,7 +8,8 @@ use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::warn;
 use quorate_cli_base::text_format::{Table, format_bytes, format_optional, format_usage, ids};
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeView, ReplicaTransfer};
+use quorate_common::health::{HealthState, HealthView};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;
@@ -39,33 +40,20 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
 /// health check passes during a rolling restart.
 ///
 /// # Errors
-/// Fails with exit code 5 if any slot is not served, or if a group has lost acknowledged writes.
+/// Fails with exit code 5 if any slot is not served, or if replicas have diverged.
 fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
-    let health = &cluster.health;
-    let (nodes, groups) = (cluster.nodes.len(), cluster.groups.len());
-    let state =
-        format!("{}/{nodes} nodes up, {}/{groups} groups have a leader", health.nodes_up, health.groups_ok);
-    let unserved = u32::from(SLOTS).saturating_sub(health.slots_served);
-    if unserved > 0 {
-        let title = format!("{unserved} of {SLOTS} slots are not served");
-        return Err(Failure::unavailable(title, state).suggest_command("doctor"));
-    }
-    if let Some(node) = cluster.nodes.iter().find(|node| !node.diverged.is_empty()) {
-        let title =
-            format!("node {} has acknowledged writes that groups {:?} have lost", node.id, node.diverged);
-        return Err(Failure::unavailable(title, state).suggest_command("doctor"));
-    }
-    let mut problems = Vec::new();
-    for node in cluster.nodes.iter().filter(|node| !cluster.leaders_missed_by(node).is_empty()) {
-        problems.push(format!(", node {} does not reach every leader", node.id));
-    }
-    if let links @ 1.. = cluster.impaired_links().len() {
-        problems.push(format!(", broken or slow links: {links}"));
-    }
-    let is_degraded =
-        (health.nodes_up as usize) < nodes || (health.groups_ok as usize) < groups || !problems.is_empty();
-    Ok(is_degraded
-        .then(|| format!("the cluster is degraded, but serves all slots: {state}{}", problems.concat())))
+    let reasons = cluster.health.reasons.join("; ");
+    let has_diverged = cluster.nodes.iter().any(|node| !node.diverged.is_empty())
+        || !cluster.consistency.mismatches.is_empty();
+    let title = match cluster.health.state {
+        HealthState::Unavailable => "The cluster is unavailable",
+        _ if has_diverged => "Replicas have diverged",
+        HealthState::Degraded => {
+            return Ok(Some(format!("the cluster is degraded, but serves all slots: {reasons}")));
+        }
+        HealthState::Available => return Ok(None),
+    };
+    Err(Failure::unavailable(title, reasons).suggest_command("doctor"))
 }
 
 pub(crate) fn request() -> CliRequest {
@@ -74,7 +62,7 @@ pub(crate) fn request() -> CliRequest {
 
 fn render(cluster: &ClusterView) -> String {
     let health = &cluster.health;
-    let head = format!(
+    let mut head = format!(
         "CLUSTER  {}  epoch {}   {}/{} nodes up   {}/{} groups have a leader   {}/{SLOTS} slots served   replication factor {}\n",
         cluster.cluster_id,
         cluster.epoch,
@@ -85,11 +73,20 @@ fn render(cluster: &ClusterView) -> String {
         health.slots_served,
         cluster.replication_factor,
     );
+    head += &format!("HEALTH   {}\n", verdict(health));
+    for ReplicaTransfer { group, node, transfer } in &cluster.transfers {
+        head += &format!("REPAIR   group {group} on node {node}: {transfer}\n");
+    }
     let backups = cluster
         .backups
         .as_ref()
         .map(|status| format!("BACKUPS  {}: {}\n", status.state.name(), status.detail));
     head + &backups.unwrap_or_default() + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
+}
+
+fn verdict(health: &HealthView) -> String {
+    let separator = if health.reasons.is_empty() { "" } else { ": " };
+    format!("{}{separator}{}", health.state.name(), health.reasons.join("; "))
 }
 
 pub(crate) fn nodes(nodes: &[NodeView]) -> String {
@@ -123,6 +120,7 @@ fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
         _ if !node.diverged.is_empty() => "diverged".into(),
         (Some(_), _) => "disk full".into(),
+        (None, []) if node.state == "drained" && node.replicas > Some(0) => "draining".into(),
         (None, []) => suspect_state(node).unwrap_or(&node.state).into(),
         (None, _) => "repairing".into(),
     }
@@ -156,7 +154,7 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::{HealthView, NodeSpec};
+    use quorate_common::api_types::NodeSpec;
 
     use quorate_cli_base::error::Exit;
 
@@ -181,7 +179,7 @@ mod tests {
     }
 
     fn group(id: u32, leader: Option<u64>, slots: u32) -> GroupSummary {
-        GroupSummary { id, leader, term: Some(2), voters: vec![1, 2, 3], learners: Vec::new(), slots }
+        GroupSummary { id, leader, term: Some(2), voters: vec![1, 2, 3], slots, ..GroupSummary::default() }
     }
 
     /// A cluster whose second node is down.
@@ -192,9 +190,14 @@ mod tests {
             replication_factor: 3,
             nodes: vec![active(1, "127.0.0.1:7070", "a"), down(2, "127.0.0.1:7071", "")],
             groups: vec![group(0, Some(1), 0), group(1, None, 16_384)],
-            slots: Vec::new(),
-            health: HealthView { nodes_up: 1, groups_ok: 1, slots_served: 16_384 },
-            backups: None,
+            health: HealthView {
+                state: HealthState::Degraded,
+                reasons: vec!["node 2 is down".into()],
+                nodes_up: 1,
+                groups_ok: 1,
+                slots_served: 16_384,
+            },
+            ..ClusterView::default()
         }
     }
 
@@ -202,6 +205,7 @@ mod tests {
     fn renders_documented_layout() {
         let expected = "\
 CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3
+HEALTH   degraded: node 2 is down
 NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
 1     127.0.0.1:7070   a     active  0.1.0    1      3         3.1/8.0G   1.2G
 2     127.0.0.1:7071   -     down    -        -      -         -          -
@@ -214,26 +218,13 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
     }
 
     #[test]
-    fn one_unserved_slot_fails_with_exit_code_5() {
+    fn only_an_unavailable_cluster_fails_with_exit_code_5() {
         let mut cluster = cluster();
-        cluster.health.slots_served -= 1;
-        let failure = check_health(&cluster).unwrap_err();
-        assert_eq!(failure.exit, Exit::Unavailable);
-        assert_eq!(
-            failure.message(),
-            "1 of 16384 slots are not served: 1/2 nodes up, 1/2 groups have a leader"
-        );
-    }
-
-    #[test]
-    fn degraded_cluster_that_serves_all_slots_only_warns() {
-        let mut cluster = cluster();
-        cluster.health.groups_ok = 2;
-        assert!(check_health(&cluster).unwrap().unwrap().contains("1/2 nodes up"));
-        cluster.health.nodes_up = 2;
+        assert!(check_health(&cluster).unwrap().unwrap().ends_with("serves all slots: node 2 is down"));
+        cluster.health.state = HealthState::Unavailable;
+        assert_eq!(check_health(&cluster).unwrap_err().exit, Exit::Unavailable);
+        cluster.health = HealthView::default();
         assert_eq!(check_health(&cluster).unwrap(), None);
-        cluster.nodes[0].leaderless = vec![0];
-        assert!(check_health(&cluster).unwrap().unwrap().ends_with("node 1 does not reach every leader"));
     }
 
     /// `--output json` prints the API's response, and scripts rely on these names.
@@ -249,7 +240,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();
         assert_eq!((&all["cluster_id"], &all["epoch"]), (&"demo".into(), &4.into()));
-        let health = serde_json::json!({ "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384 });
+        let health = serde_json::json!({ "state": "degraded", "reasons": ["node 2 is down"], "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384 });
         assert_eq!(all["health"], health);
         let group = serde_json::json!({
             "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "slots": 16_384,

@@ -9,7 +9,7 @@ use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
-use super::{render, request};
+use super::{render, request, verdict};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The terminal codes that move the cursor to the top left corner and clear the screen.
@@ -78,7 +78,7 @@ impl Observation {
 }
 
 fn summary(cluster: &ClusterView) -> String {
-    render(cluster).lines().next().unwrap_or_default().to_owned()
+    format!("{}   {}", render(cluster).lines().next().unwrap_or_default(), verdict(&cluster.health))
 }
 
 /// Lists the changes between two cluster views, except sizes and counts, which always change.
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(
             first,
             [
-                "CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3"
+                "CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3   degraded: node 2 is down"
             ]
         );
     }

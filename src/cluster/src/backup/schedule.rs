@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::errors::invalid_value;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
@@ -67,7 +68,8 @@ impl Backups {
             Err(error) => {
                 let detail =
                     one_line(&format!("the last full backup cannot be used, so a new one is taken: {error}"));
-                let operation = self.operations.create("backup", None, None);
+                let reason = Some("the schedule checked its base".to_owned());
+                let operation = Operation { reason, ..self.operations.create("verify-backup", None, None) };
                 tracing::error!("{detail}");
                 self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, detail))).await;
                 None

@@ -9,20 +9,22 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::{HistoryView, PeriodView};
+use quorate_common::client_memory::ClientMemory;
 use quorate_common::error::Result;
 use quorate_common::metrics::REQUEST_BUCKETS_US;
-use quorate_node::Node;
 use quorate_node::routing::Requests;
 use quorate_node::storage::Storage;
+use quorate_node::{Node, cpu_seconds};
 use quorate_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, KnownPeriods};
 use crate::limits::{
-    HISTORY_COPY_DELAY, HISTORY_COPY_REPLICAS_MAX, HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT,
+    HISTORY_COPY_DELAY, HISTORY_COPY_REPLICAS_MAX, HISTORY_LAG_MAX, HISTORY_PERIOD, HISTORY_PERIODS,
+    VIEW_TIMEOUT,
 };
 use crate::load_stats::GroupLoads;
 
@@ -32,11 +34,14 @@ const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct NodePeriod {
     node: NodeId,
-    /// Everything but the key count, which cannot be summed over nodes.
+    /// Everything but the counts of keys, which cannot be summed over nodes.
     metrics: PeriodView,
-    /// For each replica on the node: its group, whether it was the leader, and its key count.
-    replicas: Vec<(GroupId, bool, u64)>,
+    /// For each replica on the node: its group, whether it was the leader, and its counts.
+    replicas: Vec<(GroupId, bool, KeyCounts)>,
 }
+
+/// The keys of a replica, and how many were evicted and have expired.
+type KeyCounts = [u64; 3];
 
 /// The metrics of the last hour.
 pub struct MetricsHistory {
@@ -44,6 +49,7 @@ pub struct MetricsHistory {
     requests: Arc<Requests>,
     admin: Arc<AdminClient>,
     loads: Arc<GroupLoads>,
+    client_memory: Arc<ClientMemory>,
     periods: Mutex<Periods>,
 }
 
@@ -54,6 +60,7 @@ impl MetricsHistory {
             requests: node.requests().clone(),
             admin,
             loads,
+            client_memory: node.client_memory().clone(),
             periods: Mutex::default(),
         }
     }
@@ -63,19 +70,34 @@ impl MetricsHistory {
     }
 
     async fn record(&self) {
-        let mut before = self.sample();
+        let (mut before, mut removed) = (self.sample(), BTreeMap::new());
         loop {
             let at_ms = end_of_period().await;
             let now = self.sample();
             let led = self.storage.data_groups().filter(|group| group.leads());
             self.loads.end_period(led.map(|group| (group.id(), group.operations())));
-            let groups = self.storage.data_groups();
-            let replicas =
-                groups.map(|group| (group.id(), group.leads(), group.map().read().key_count())).collect();
+            let replicas = self.count_keys(&mut removed);
             let metrics = PeriodView { at_ms, ..since(&before, &now) };
             self.periods.lock().add(vec![NodePeriod { node: self.storage.id, metrics, replicas }], at_ms);
             before = now;
         }
+    }
+
+    /// Counts the keys of each replica, and those removed since `totals`, which it updates. The totals of a replica that is behind
+    /// jump when it catches up, so they are not used.
+    fn count_keys(&self, totals: &mut BTreeMap<GroupId, [u64; 2]>) -> Vec<(GroupId, bool, KeyCounts)> {
+        let (before, mut replicas) = (std::mem::take(totals), Vec::new());
+        for group in self.storage.data_groups() {
+            let stats = group.map().read().stats();
+            let now = [stats.evicted_total, stats.expired_total];
+            if group.status().caught_up_within(HISTORY_LAG_MAX) {
+                totals.insert(group.id(), now);
+            }
+            let [evicted, expired] = [0, 1]
+                .map(|at| before.get(&group.id()).map_or(0, |before| now[at].saturating_sub(before[at])));
+            replicas.push((group.id(), group.leads(), [stats.keys, evicted, expired]));
+        }
+        replicas
     }
 
     /// Queries one peer at a time, so that each period is transferred only once.
@@ -101,17 +123,26 @@ impl MetricsHistory {
         self.periods.lock().missing_from(known)
     }
 
-    /// Returns the last hour of history, summed over all nodes, including those that are down now.
-    pub fn last_hour(&self) -> Result<HistoryView> {
-        self.requests.router.require_metadata()?;
-        let periods = self.periods.lock().sums();
+    /// Returns the last hour of history of one node, or summed over all nodes, including those that are down now.
+    pub fn last_hour(&self, node: Option<NodeId>) -> Result<HistoryView> {
+        let metadata = self.requests.router.require_metadata()?;
+        if let Some(unknown) = node.filter(|node| !metadata.nodes.contains_key(node)) {
+            return Err(crate::membership::unknown_node(unknown).without_outcome());
+        }
+        let periods = self.periods.lock().sums(node);
         Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us: REQUEST_BUCKETS_US.to_vec(), periods })
     }
 
     /// Samples this node's counters and its memory use.
     fn sample(&self) -> PeriodView {
         let [hits, misses] = self.requests.operations.hits_and_misses();
+        // A simulation must not depend on the real process.
+        let is_real = !blocking::runs_inline();
+        let cpu_seconds = is_real.then(cpu_seconds).flatten().map_or(0.0, |[user, system]| user + system);
         PeriodView {
+            connections: self.client_memory.connections() as u64,
+            resident_bytes: is_real.then(quorate_alloc::resident_bytes).flatten().unwrap_or(0),
+            cpu_ms: (cpu_seconds * 1e3) as u64,
             reads: hits + misses,
             hits,
             memory_bytes: self.storage.memory_bytes(),
@@ -139,6 +170,7 @@ fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
         failed: now.failed - before.failed,
         reads: now.reads - before.reads,
         hits: now.hits - before.hits,
+        cpu_ms: now.cpu_ms.saturating_sub(before.cpu_ms),
         latency: now.latency.iter().zip(&before.latency).map(|(now, before)| now - before).collect(),
         ..now.clone()
     }
@@ -188,11 +220,11 @@ impl Periods {
         fitting.cloned().collect()
     }
 
-    /// Sums each period over all nodes, oldest first.
-    fn sums(&self) -> Vec<PeriodView> {
+    /// Sums each period over all nodes, or takes those of `only`, oldest first.
+    fn sums(&self, only: Option<NodeId>) -> Vec<PeriodView> {
+        let nodes = self.nodes.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
         let mut by_time: BTreeMap<u64, Vec<&NodePeriod>> = BTreeMap::new();
-        for (at_ms, period) in self.nodes.values().flat_map(|periods| periods.range(..=self.copied_until_ms))
-        {
+        for (at_ms, period) in nodes.flat_map(|(_, periods)| periods.range(..=self.copied_until_ms)) {
             by_time.entry(*at_ms).or_default().push(period);
         }
         by_time.into_iter().map(|(at_ms, periods)| sum(at_ms, &periods)).collect()
@@ -200,7 +232,8 @@ impl Periods {
 }
 
 fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
-    let mut sum = PeriodView { at_ms, keys: key_count(periods), ..PeriodView::default() };
+    let [keys, evicted, expired] = key_counts(periods);
+    let mut sum = PeriodView { at_ms, keys, evicted, expired, ..PeriodView::default() };
     for metrics in periods.iter().map(|period| &period.metrics) {
         sum.http += metrics.http;
         sum.resp += metrics.resp;
@@ -208,6 +241,9 @@ fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
         sum.reads += metrics.reads;
         sum.hits += metrics.hits;
         sum.memory_bytes += metrics.memory_bytes;
+        sum.connections += metrics.connections;
+        sum.resident_bytes += metrics.resident_bytes;
+        sum.cpu_ms += metrics.cpu_ms;
         sum.latency.resize(sum.latency.len().max(metrics.latency.len()), 0);
         sum.latency.iter_mut().zip(&metrics.latency).for_each(|(sum, count)| *sum += count);
     }
@@ -215,13 +251,13 @@ fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
 }
 
 /// Counts the keys of each group once: on its leader, or on its largest replica if no leader reported.
-fn key_count(periods: &[&NodePeriod]) -> u64 {
-    let mut groups: BTreeMap<GroupId, (bool, u64)> = BTreeMap::new();
+fn key_counts(periods: &[&NodePeriod]) -> KeyCounts {
+    let mut groups: BTreeMap<GroupId, (bool, KeyCounts)> = BTreeMap::new();
     for &(group, leads, keys) in periods.iter().flat_map(|period| &period.replicas) {
         let best = groups.entry(group).or_default();
         *best = (leads, keys).max(*best);
     }
-    groups.values().map(|(_, keys)| keys).sum()
+    std::array::from_fn(|at| groups.values().map(|(_, counts)| counts[at]).sum())
 }
 
 #[cfg(test)]
@@ -235,7 +271,8 @@ mod tests {
     /// Records period `number` with one request and 100 keys in each of three groups. Node N leads group N.
     fn record(periods: &mut Periods, node: NodeId, number: u64) {
         let at_ms = number * PERIOD_MS;
-        let replicas = (1..=3).map(|group: GroupId| (group, NodeId::from(group) == node, 100)).collect();
+        let replicas =
+            (1..=3).map(|group: GroupId| (group, NodeId::from(group) == node, [100, 0, 0])).collect();
         periods.add(vec![NodePeriod { node, metrics: period(at_ms, 1), replicas }], at_ms);
     }
 
@@ -255,7 +292,7 @@ mod tests {
     }
 
     fn requests_and_keys(periods: &Periods) -> Vec<(u64, u64)> {
-        periods.sums().iter().map(|period| (period.http, period.keys)).collect()
+        periods.sums(None).iter().map(|period| (period.http, period.keys)).collect()
     }
 
     #[test]
@@ -263,25 +300,29 @@ mod tests {
         let [mut first, mut second, third] = [1, 2, 3].map(|node| recorded(node, 2));
         assert_eq!(copy(&mut first, &second, 2) + copy(&mut first, &third, 2), 4);
         assert_eq!(requests_and_keys(&first), [(3, 300), (3, 300)]);
+        assert_eq!(first.sums(Some(2)).iter().map(|period| period.http).collect::<Vec<_>>(), [1, 1]);
 
         // Node 3 is down, and its group has no leader yet.
         record(&mut first, 1, 3);
         record(&mut second, 2, 3);
-        assert_eq!(first.sums().len(), 2, "a period is omitted until the peers were queried");
+        assert_eq!(first.sums(None).len(), 2, "a period is omitted until the peers were queried");
         assert_eq!(copy(&mut first, &second, 3), 1);
         assert_eq!(requests_and_keys(&first), [(3, 300), (3, 300), (2, 300)]);
 
         let mut restarted = Periods::default();
         record(&mut restarted, 3, 4);
         copy(&mut restarted, &first, 4);
-        assert_eq!(restarted.sums()[..3], first.sums()[..]);
+        assert_eq!(restarted.sums(None)[..3], first.sums(None)[..]);
     }
 
     #[test]
     fn key_count_prefers_the_leader_to_a_stale_replica() {
-        let replica =
-            |leads, keys| NodePeriod { node: 1, metrics: period(0, 0), replicas: vec![(1, leads, keys)] };
-        assert_eq!(key_count(&[&replica(false, 9), &replica(true, 4), &replica(true, 4)]), 4);
+        let replica = |leads, keys| NodePeriod {
+            node: 1,
+            metrics: period(0, 0),
+            replicas: vec![(1, leads, [keys, keys, 0])],
+        };
+        assert_eq!(key_counts(&[&replica(false, 9), &replica(true, 4), &replica(true, 4)]), [4, 4, 0]);
     }
 
     #[test]
@@ -289,15 +330,15 @@ mod tests {
         let last = HISTORY_PERIODS as u64 + 5;
         let mut first = recorded(1, last);
         assert_eq!(copy(&mut first, &recorded(2, last), last), HISTORY_PERIODS);
-        assert_eq!(first.sums().len(), HISTORY_PERIODS);
+        assert_eq!(first.sums(None).len(), HISTORY_PERIODS);
         let mut joined = Periods::default();
         assert_eq!([(); 3].map(|()| copy(&mut joined, &first, last)), [HISTORY_PERIODS, HISTORY_PERIODS, 0]);
-        assert_eq!(joined.sums(), first.sums());
+        assert_eq!(joined.sums(None), first.sums(None));
     }
 
     #[test]
     fn responses_have_fewer_periods_if_there_are_many_groups() {
-        let replicas = vec![(1, true, 1); HISTORY_COPY_REPLICAS_MAX / 2];
+        let replicas = vec![(1, true, [1; 3]); HISTORY_COPY_REPLICAS_MAX / 2];
         let large = |number: u64| NodePeriod {
             node: 1,
             metrics: period(number * PERIOD_MS, 1),

@@ -1,6 +1,9 @@
-//! What operators see of the cluster: its status and availability, the use of its resources, and statistics of keys.
+//! What operators see of the cluster: its status, availability, consistency and events, the use of its resources, and statistics of keys.
 
 pub(crate) mod availability;
+pub(crate) mod consistency;
+pub(crate) mod events;
+mod health_metrics;
 pub(crate) mod key_stats;
 pub(crate) mod metrics_history;
 pub(crate) mod resource_monitor;

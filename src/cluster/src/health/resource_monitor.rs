@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
+use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use quorate_node::errors::conflict;
@@ -17,7 +18,7 @@ use quorate_node::storage::Storage;
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
-use crate::admin_requests::AdminRequest;
+use crate::admin_requests::{AdminRequest, Resources};
 use crate::limits::{
     LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
     OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
@@ -34,6 +35,13 @@ impl NodeMonitor {
         Self { storage, requests, admin }
     }
 
+    pub(crate) fn own_resources(&self) -> Resources {
+        Resources {
+            is_disk_full: self.storage.is_disk_full(),
+            capacity: Capacity::of(&self.storage.own_config),
+        }
+    }
+
     /// Background task that polls the disk state and memory limit of the voters of groups led by this node.
     pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
         loop {
@@ -41,12 +49,14 @@ impl NodeMonitor {
             let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.status().voters()).collect();
             voters.remove(&self.storage.id);
             let voters = voters.into_iter().collect();
-            let seen =
-                self.admin.call_nodes::<NodeView>(voters, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
-            let full = seen.values().filter(|view| view.disk_full.is_some()).map(|view| view.id);
-            *self.requests.writer.admission.full_peers.lock() = full.collect();
-            let known = seen.values().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
-            self.requests.writer.admission.memory_max.lock().extend(known);
+            let seen = self
+                .admin
+                .call_nodes::<Resources>(voters, &AdminRequest::Resources, PEER_DISKS_INTERVAL)
+                .await;
+            let admission = &self.requests.writer.admission;
+            *admission.full_peers.lock() =
+                seen.iter().filter(|(_, own)| own.is_disk_full).map(|(&node, _)| node).collect();
+            admission.capacities.lock().extend(seen.iter().map(|(&node, own)| (node, own.capacity)));
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;
         }
     }

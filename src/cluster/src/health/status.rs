@@ -1,13 +1,15 @@
 //! Reports the state of this node and of the cluster: nodes, groups, readiness and topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::*;
 use quorate_common::error::{Error, Result};
+use quorate_common::health::{GroupHealth, HealthView, named};
 use quorate_common::metrics::Scrape;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
@@ -25,7 +27,8 @@ use tokio::time::Instant;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::health::availability::Availability;
-use crate::limits::{LINK_BROKEN_AFTER, VIEW_TIMEOUT};
+use crate::health::health_metrics;
+use crate::limits::{LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
 use crate::membership::change_error;
 
 /// Reports the state of this node and of the cluster.
@@ -38,6 +41,8 @@ pub struct Status {
     /// This node's advertised addresses.
     pub(crate) me: NodeSpec,
     pub(crate) security: Security,
+    /// Whether this node started without data, and has not been ready since.
+    pub(crate) is_new: AtomicBool,
 }
 
 impl Status {
@@ -54,7 +59,7 @@ impl Status {
             leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
-            memory_max_bytes: Some(self.storage.config.memory_max),
+            memory_max_bytes: Some(self.storage.config().memory_max),
             evicts: self.evicts(),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
@@ -100,7 +105,28 @@ impl Status {
         let mut scrape = Scrape::default();
         let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
         scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
+        let metadata = self.metadata.get();
+        let led = self.storage.replicas.all().into_iter().filter(|group| group.leads());
+        let led: Vec<GroupView> = led.map(|group| self.judged(group.status().view(false))).collect();
+        health_metrics::groups(&led, &mut scrape);
+        let operations = metadata.iter().flat_map(|metadata| metadata.running());
+        health_metrics::transfers(
+            &led,
+            operations.filter(|operation| operation.by == Some(self.storage.id)),
+            &mut scrape,
+        );
+        health_metrics::consistency(
+            &metadata.map(|metadata| metadata.consistency.clone()).unwrap_or_default(),
+            &mut scrape,
+        );
         scrape.encode()
+    }
+
+    /// Adds the health to a group's view.
+    fn judged(&self, mut view: GroupView) -> GroupView {
+        let required = self.metadata.get().map_or(1, |metadata| metadata.voters_required(view.summary.id));
+        view.summary.health = Some(GroupHealth::of(&view, required));
+        view
     }
 
     /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
@@ -145,13 +171,8 @@ impl Status {
     }
 
     async fn group_view_or_hint(&self, metadata: &ClusterMetadata, group: u32) -> GroupView {
-        if let Ok(view) = self.group_view(group, false).await {
-            return view;
-        }
-        match self.storage.replicas.get(group) {
-            Some(own) => own.status().view(false),
-            None => view_from_metadata(metadata, group, self.storage.id),
-        }
+        let view = self.group_view(group, false).await;
+        view.unwrap_or_else(|_| self.judged(view_from_metadata(metadata, group, self.storage.id)))
     }
 
     /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
@@ -159,7 +180,7 @@ impl Status {
         let within = || Instant::now() + VIEW_TIMEOUT;
         let led = self.admin.call_leader(group, &AdminRequest::LedGroup { group, digest }, within()).await;
         let mut view: GroupView = match (led, self.storage.replicas.get(group)) {
-            (Ok(view), _) => return Ok(view),
+            (Ok(view), _) => return Ok(self.judged(view)),
             (Err(_), Some(own)) => own.status().view(digest),
             (Err(_), None) => {
                 let any =
@@ -168,31 +189,34 @@ impl Status {
             }
         };
         view.summary.leader = None;
-        Ok(view)
+        Ok(self.judged(view))
     }
 
     /// Returns the state of the whole cluster.
     pub async fn cluster(&self) -> Result<ClusterView> {
         let metadata = self.requests.router.require_metadata()?;
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
-        let nodes = nodes?;
-        let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
-        let led = groups.iter().filter(|group| group.leader.is_some());
-        let health = HealthView {
-            nodes_up: nodes.iter().filter(|node| node.is_up()).count() as u32,
-            groups_ok: led.clone().count() as u32,
-            slots_served: led.filter(|group| group.id != META_GROUP).map(|group| group.slots).sum(),
-        };
-        Ok(ClusterView {
+        let (nodes, mut groups) = (nodes?, groups?);
+        // A leader notices a failure only after some heartbeats, but a script asks about the next node at once.
+        let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
+        for view in &mut groups {
+            view.replicas.iter_mut().for_each(|replica| replica.caught_up &= !is_down(replica.node));
+        }
+        let groups: Vec<GroupView> = groups.into_iter().map(|view| self.judged(view)).collect();
+        let mut cluster = ClusterView {
             cluster_id: metadata.cluster_id.clone(),
             epoch: metadata.epoch,
             replication_factor: metadata.replication_factor,
             nodes,
-            groups,
+            transfers: groups.iter().flat_map(GroupView::transfers).collect(),
+            groups: groups.into_iter().map(|view| view.summary).collect(),
             slots: metadata.slots.clone(),
-            health,
+            health: HealthView::default(),
+            consistency: metadata.consistency.clone(),
             backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
-        })
+        };
+        cluster.health = HealthView::of(&cluster);
+        Ok(cluster)
     }
 
     /// Explains which other nodes this node needs in order to serve, or returns `None` if it waits for none.
@@ -208,8 +232,61 @@ impl Status {
         is_waiting.then(|| self.storage.describe_wait())
     }
 
-    /// Returns whether this node can serve, with the result of each check.
+    /// Returns whether this node can serve and the next one may be restarted, with the result of each check.
     pub fn ready(&self) -> ReadyView {
+        let ReadyView { ready, mut checks } = self.serving();
+        let awaited = self.metadata.get().and_then(|metadata| self.awaited_replicas(&metadata));
+        let ready = ready && awaited.is_none();
+        if ready {
+            self.is_new.store(false, Ordering::Relaxed);
+        }
+        let (ok, detail) = (awaited.is_none(), awaited.unwrap_or_else(|| "none to take over".to_owned()));
+        checks.push(ReadyCheck { name: "replicas".to_owned(), ok, detail });
+        ReadyView { ready, checks }
+    }
+
+    /// Explains which replicas this node must still take over: those of its predecessor, which lost its volume, or any that the
+    /// groups lack when it joins. Until then a rolling update must not restart another node.
+    fn awaited_replicas(&self, metadata: &ClusterMetadata) -> Option<String> {
+        let me = self.storage.id;
+        let Some(own) = metadata.nodes.get(&me) else {
+            return Some("the cluster does not list this node".to_owned());
+        };
+        let is_predecessor = |node: &NodeId| {
+            *node != me && metadata.nodes.get(node).is_some_and(|other| other.peer == own.peer)
+        };
+        // The predecessor stays in the metadata until the repair has ended, so this also holds after a restart.
+        let has_predecessor = metadata.replaced.iter().any(is_predecessor);
+        if !has_predecessor && !(self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
+            return None;
+        }
+        let hosts = metadata
+            .nodes
+            .keys()
+            .filter(|&&node| !metadata.drained.contains(&node) && self.storage.is_alive(node));
+        let required = metadata.replication_factor.min(hosts.count());
+        let lacks_replicas =
+            |nodes: &BTreeSet<NodeId>| nodes.difference(&metadata.replaced).count() < required;
+        let owns_slots = |group: GroupId| metadata.slots.iter().any(|range| range.group == group);
+        let mut lacking: Vec<GroupId> = metadata
+            .groups
+            .iter()
+            .filter(|(group, nodes)| lacks_replicas(nodes) && owns_slots(**group))
+            .map(|(&group, _)| group)
+            .collect();
+        let meta_voters =
+            self.storage.replicas.get(META_GROUP).map(|meta| meta.status().voters()).unwrap_or_default();
+        if meta_voters.difference(&metadata.replaced).count() < required.min(META_VOTERS_TARGET) {
+            lacking.insert(0, META_GROUP);
+        }
+        let paused =
+            if metadata.rebalances { "" } else { "; rebalancing is paused, so run `quorate rebalance`" };
+        (!lacking.is_empty())
+            .then(|| format!("waiting for {} to have {required} voters{paused}", named("group", &lacking)))
+    }
+
+    /// Returns whether this node can serve, with the result of each check.
+    pub fn serving(&self) -> ReadyView {
         let groups = self.storage.replicas.all();
         let check = |name: &str, problem: Option<String>, otherwise: &str| ReadyCheck {
             name: name.into(),

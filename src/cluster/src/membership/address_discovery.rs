@@ -92,7 +92,7 @@ impl AddressDiscovery {
                 .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
         candidates.extend(unreached.into_values());
-        candidates.extend(self.storage.config.seeds.iter().cloned());
+        candidates.extend(self.storage.config().seeds.iter().cloned());
         candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
         let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
         let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };

@@ -78,8 +78,8 @@ impl Bootstrap {
         Applicant {
             spec: self.me.clone(),
             store: self.storage.store_id(),
-            bootstrap_expect: self.storage.config.bootstrap_expect,
-            replaces: self.storage.config.auto_id,
+            bootstrap_expect: self.storage.config().bootstrap_expect,
+            replaces: self.storage.config().auto_id,
         }
     }
 
@@ -91,7 +91,7 @@ impl Bootstrap {
             }
             let mut fresh = BTreeMap::from([(self.storage.id, self.applicant())]);
             let mut missing = Vec::new();
-            for seed in self.storage.config.seeds.iter().filter(|&seed| *seed != self.me.peer) {
+            for seed in self.storage.config().seeds.iter().filter(|&seed| *seed != self.me.peer) {
                 let obstacle = match self.probe(seed).await {
                     Ok(ProbeResponse::InCluster) => {
                         self.join(seed).await?;
@@ -106,7 +106,7 @@ impl Bootstrap {
                 missing.extend(obstacle.map(|why| format!("{seed} ({why})")));
             }
             *self.storage.bootstrap_wait.lock() = self.describe_wait(&fresh, &missing);
-            if self.storage.config.bootstrap_expect > 0 && !self.may_have_cluster(&missing) {
+            if self.storage.config().bootstrap_expect > 0 && !self.may_have_cluster(&missing) {
                 self.bootstrap_if_complete(fresh).await?;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -115,12 +115,12 @@ impl Bootstrap {
 
     /// Returns whether this node may have belonged to a cluster that survives on one of the `missing` seeds.
     fn may_have_cluster(&self, missing: &[String]) -> bool {
-        self.storage.config.auto_id && !missing.is_empty()
+        self.storage.config().auto_id && !missing.is_empty()
     }
 
     /// Describes the result of a round of probes. Returns `None` if this node needs no other.
     fn describe_wait(&self, fresh: &BTreeMap<NodeId, Applicant>, missing: &[String]) -> Option<String> {
-        let (expected, found) = (self.storage.config.bootstrap_expect, fresh.len());
+        let (expected, found) = (self.storage.config().bootstrap_expect, fresh.len());
         let coordinator = fresh.keys().next().copied().unwrap_or(self.storage.id);
         let goal = match expected {
             1.. if self.may_have_cluster(missing) => {
@@ -153,7 +153,7 @@ impl Bootstrap {
             self.storage.id,
             other.spec.peer
         );
-        let (ours, theirs) = (self.storage.config.bootstrap_expect, other.bootstrap_expect);
+        let (ours, theirs) = (self.storage.config().bootstrap_expect, other.bootstrap_expect);
         if other.spec.id == self.storage.id {
             // The seed is this node under another name.
             Ok(None)
@@ -179,7 +179,7 @@ impl Bootstrap {
         self: &Arc<Self>,
         fresh: BTreeMap<NodeId, Applicant>,
     ) -> anyhow::Result<()> {
-        let expected = self.storage.config.bootstrap_expect;
+        let expected = self.storage.config().bootstrap_expect;
         if fresh.len() < expected || fresh.keys().next() != Some(&self.storage.id) {
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl Bootstrap {
         if self.storage.cluster_id().is_some() || requested_at.elapsed() > BOOTSTRAP_PROMISE / 2 {
             return Ok(false);
         }
-        let config = &self.storage.config;
+        let config = &self.storage.config();
         let adds_groups = config.groups == 0;
         let plan = BootstrapPlan {
             cluster_id: random_id(),
@@ -324,7 +324,7 @@ impl Bootstrap {
     /// usually becomes leader. The others step in only if it never starts, or if it fails between requesting
     /// votes and replicating the membership.
     async fn initialize_group(&self, replica: &Group, rank: usize, voters: BTreeSet<NodeId>) {
-        let delay = Duration::from_millis(self.storage.config.election_max * 4);
+        let delay = Duration::from_millis(self.storage.config().election_max * 4);
         tokio::time::sleep(delay * rank as u32).await;
         if replica.status().is_pristine().await
             && let Err(error) = replica.members().initialize(&voters).await
@@ -462,7 +462,7 @@ impl Bootstrap {
                 cluster.bootstrap.iter().for_each(|bootstrap| self.announce_bootstrap(bootstrap));
                 Ok(())
             }
-            None if self.storage.config.seeds.is_empty() && self.storage.config.bootstrap_expect != 1 => {
+            None if self.storage.config().seeds.is_empty() && self.storage.config().bootstrap_expect != 1 => {
                 let wait = "it has no --seeds and waits for POST /v1/cluster/init; restart it with --seeds to join \
                     a cluster, or with --bootstrap-expect 1 to run alone";
                 *self.storage.bootstrap_wait.lock() = Some(wait.to_owned());

@@ -10,8 +10,8 @@ pub(crate) mod own_address;
 pub(crate) mod replica_gc;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, GroupChange};
-use crate::limits::{CATCH_UP_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL};
+use crate::limits::{CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_POLL, TRANSFER_REPORT_INTERVAL};
 use crate::operations::Operations;
 
 impl GroupChange {
@@ -174,9 +174,9 @@ impl Membership {
                 Ok(MetadataChange::Write(()))
             })
             .await?;
-        let membership = self.clone();
+        let (membership, id) = (self.clone(), operation.id.clone());
         self.operations.spawn(&operation, async move {
-            let result = membership.execute_change(&replica, change).await;
+            let result = membership.execute_change(&replica, change, &id).await;
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
             result.map_err(|error| change_error(group, error))
@@ -184,20 +184,19 @@ impl Membership {
         Ok(operation)
     }
 
-    async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
+    async fn execute_change(
+        &self,
+        replica: &Arc<Group>,
+        change: GroupChange,
+        operation: &str,
+    ) -> Result<(), ChangeError> {
         let node = change.node();
-        // A group can be as large as the node's memory, and its snapshot is throttled.
-        let transfer =
-            Duration::from_secs(replica.quotas().memory_bytes() / self.storage.config.snapshot_rate);
         let catch_up = async {
-            timeout(CATCH_UP_TIMEOUT + transfer, replica.members().add_learner(node)).await.unwrap_or_else(
-                |_| {
-                    Err(ChangeError::TimedOut(format!(
-                        "node {node} did not catch up with the leader's Raft log in \
-                    time"
-                    )))
-                },
-            )
+            tokio::select! {
+                biased;
+                added = replica.members().add_learner(node) => added,
+                never = self.report_transfer(replica, node, operation) => match never {},
+            }
         };
         match change {
             GroupChange::AddVoter(_) if replica.status().voters().contains(&node) => {}
@@ -214,6 +213,22 @@ impl Membership {
             self.admin.notify_removed(node, replica.id()).await;
         }
         Ok(())
+    }
+
+    /// Copies the progress of a new replica into the record of its operation.
+    async fn report_transfer(&self, replica: &Group, node: NodeId, operation: &str) -> Infallible {
+        loop {
+            tokio::time::sleep(TRANSFER_REPORT_INTERVAL).await;
+            let Some(own) = replica.status().view(false).transfers().find(|own| own.node == node) else {
+                continue;
+            };
+            let record = |operation: &mut Operation| {
+                (operation.transfer, operation.detail) = (Some(own.transfer), own.transfer.to_string())
+            };
+            if let Err(error) = self.operations.refresh(operation, record).await {
+                tracing::debug!(%error, "progress not recorded");
+            }
+        }
     }
 
     async fn record_replica(&self, group: GroupId, change: GroupChange) -> Result<()> {
@@ -332,9 +347,12 @@ impl Membership {
 
     /// Removes a node's replica from a group, if it has one.
     pub(crate) async fn remove_from(&self, group: GroupId, node: NodeId) -> Result<()> {
-        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        let mut until = Instant::now() + CHANGE_RETRY_MAX;
         loop {
             let view = self.admin.view_from_leader(group).await?;
+            if view.transfers().next().is_some() {
+                until = Instant::now() + CHANGE_RETRY_MAX;
+            }
             let change = if view.summary.voters.contains(&node) {
                 GroupChange::RemoveVoter(node)
             } else if view.summary.learners.contains(&node) {
@@ -354,12 +372,15 @@ impl Membership {
     /// Starts a membership change on the group's leader, and waits for its result.
     pub(crate) async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
         let request = AdminRequest::Change { group, change, reason: None };
-        let started: Operation = self.admin.query_leader(group, &request).await?;
-        let finished = self.operations.wait(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
-        match (finished.state, finished.error) {
+        let mut operation: Operation = self.admin.query_leader(group, &request).await?;
+        // The operation fails when its progress or its leader stops.
+        while operation.state == OperationState::Running {
+            operation = self.operations.wait(&operation.id, Instant::now() + CHANGE_RETRY_MAX).await?;
+        }
+        match (operation.state, operation.error) {
             (OperationState::Done, _) => Ok(()),
             (_, Some(error)) => Err(error.group(group)),
-            (_, None) => Err(Error::unknown(ErrorKind::Conflict, finished.detail).group(group)),
+            (_, None) => Err(Error::unknown(ErrorKind::Conflict, operation.detail).group(group)),
         }
     }
 

@@ -119,7 +119,7 @@ impl ReplicaGc {
                  (in Kubernetes, the pod's PersistentVolumeClaim and then the pod), and start it with a new --id \
                  or with --auto-id",
                 self.storage.id,
-                self.storage.config.data_dir.display()
+                self.storage.config().data_dir.display()
             ));
             return self.storage.replicas.close(group).await;
         }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Migration;
 use crate::admin_requests::GroupChange;
-use crate::limits::{CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
+use crate::limits::{CHANGE_RETRY_MAX, GROUPS_ADDED_MAX, OPERATION_POLL};
 use crate::membership::is_transient;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
@@ -109,7 +109,7 @@ impl Migration {
                 None => Err(conflict("the cluster already has the maximum number of groups")),
             })
             .await?;
-        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        let until = Instant::now() + CHANGE_RETRY_MAX;
         loop {
             let (metadata, _) = self.metadata.read().await?;
             let is_led = self.admin.view_from_leader(group).await.is_ok();

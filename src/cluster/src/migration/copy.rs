@@ -151,7 +151,7 @@ impl SlotCopier {
     ) -> Result<MigratedSlots> {
         let (from, id) = (replica.id(), TxnId(random::bits128()));
         let bytes = if self.is_disk_idle() {
-            migration_idle_step_bytes(self.requests.router.storage.config.memory_max)
+            migration_idle_step_bytes(self.requests.router.storage.config().memory_max)
         } else {
             MIGRATION_STEP_BYTES
         };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use copy::SlotCopier;
 use quorate_base::GroupId;
 use quorate_base::slot::SLOTS;
-use quorate_common::api_types::Operation;
+use quorate_common::api_types::{Operation, Transfer, TransferPhase};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use quorate_node::Node;
@@ -113,7 +113,7 @@ impl Migration {
     ) -> Result<()> {
         let started = Instant::now();
         let (mut moved, mut since) = (0, started);
-        let mut long_steps = 0;
+        let (mut long_steps, mut moved_bytes) = (0, 0);
         let mut left_before = u32::MAX;
         loop {
             let (metadata, _) = self.metadata.read().await?;
@@ -125,10 +125,15 @@ impl Migration {
                 long_steps = 0;
             }
             left_before = left;
-            let progress = progress(moved, left, started.elapsed());
-            let detail = format!("{progress}; now from group {from} to group {to}");
+            let transfer = progress(moved, moved_bytes, left, started.elapsed());
+            let bytes = if moved > 0 { format!(", {transfer}") } else { String::new() };
+            let detail = format!(
+                "{moved} of {} slots moved{bytes}; now from group {from} to group {to}",
+                moved + left
+            );
             let record_progress = |operation: &mut Operation| {
                 operation.detail.clone_from(&detail);
+                operation.transfer = Some(transfer);
                 (operation.slots_moved, operation.slots_total) = (Some(moved), Some(moved + left));
             };
             if !self.operations.refresh(&operation.id, record_progress).await? {
@@ -136,7 +141,7 @@ impl Migration {
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
             let deadline = Instant::now() + MIGRATION_TIMEOUT;
-            let result = self.admin.call_leader::<u32>(from, &request, deadline).await;
+            let result = self.admin.call_leader::<(u32, u64)>(from, &request, deadline).await;
             // A step that copies a large value continues for as long as it makes progress.
             let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
             let is_long = Instant::now() >= deadline;
@@ -145,7 +150,9 @@ impl Migration {
                 since = Instant::now();
             }
             match result {
-                Ok(given) if given > 0 => (moved, since) = (moved + given, Instant::now()),
+                Ok((given @ 1.., bytes)) => {
+                    (moved, moved_bytes, since) = (moved + given, moved_bytes + bytes, Instant::now())
+                }
                 Err(error) if since.elapsed() > MIGRATION_TIMEOUT => return Err(error),
                 Ok(_) if since.elapsed() > MIGRATION_TIMEOUT => {
                     let detail = format!("group {to} has not accepted the slots from group {from}");
@@ -161,13 +168,14 @@ impl Migration {
         }
     }
 
-    /// Migrates some of these slots from a group that this node leads. Returns how many were moved.
+    /// Migrates some of these slots from a group that this node leads. Returns how many were moved, and about how many bytes
+    /// they had.
     pub(crate) async fn migrate_slots_local(
         &self,
         from: GroupId,
         to: GroupId,
         spans: &[SlotSpan],
-    ) -> Result<u32> {
+    ) -> Result<(u32, u64)> {
         let no_leader =
             || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.storage.id));
         let replica =
@@ -183,8 +191,13 @@ impl Migration {
         let slots = requested.intersection(replica.map().read().owned().1);
         if slots.is_empty() {
             self.record_slots(&replica).await?;
-            return Ok(0);
+            return Ok((0, 0));
         }
+        let bytes_of = |slots: &SlotSet| {
+            let usage = replica.map().read().view().count(&slots.spans()).unwrap_or_default();
+            usage.values().map(|usage| usage.bytes).sum::<u64>()
+        };
+        let (before, bytes_before) = (slots.clone(), bytes_of(&slots));
         let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
         self.metadata
             .update(|metadata| {
@@ -193,7 +206,7 @@ impl Migration {
             })
             .await
             .map_err(partly_applied)?;
-        Ok(slots.len() as u32)
+        Ok((slots.len() as u32, bytes_before.saturating_sub(bytes_of(&before.without(&slots)))))
     }
 
     /// Corrects the slot table if a group that this node leads owns other slots than the table says.
@@ -230,11 +243,16 @@ impl Migration {
     }
 }
 
-fn progress(moved: u32, left: u32, took: Duration) -> String {
-    let done = format!("{moved} of {} slots moved", moved + left);
-    match (took * left).checked_div(moved) {
-        Some(rest) => format!("{done}, about {} s left", rest.as_secs_f64().ceil()),
-        None => done,
+/// Estimates the rest of a migration from the slots that have moved.
+fn progress(moved: u32, moved_bytes: u64, left: u32, took: Duration) -> Transfer {
+    let left_bytes = (u128::from(moved_bytes) * u128::from(left)).checked_div(moved.into()).unwrap_or(0);
+    Transfer {
+        phase: TransferPhase::Slots,
+        done_bytes: moved_bytes,
+        total_bytes: moved_bytes + left_bytes as u64,
+        bytes_per_second: (moved_bytes as f64 / took.as_secs_f64()) as u64,
+        remaining_seconds: (took * left).checked_div(moved).map(|rest| rest.as_secs_f64().ceil() as u64),
+        write_limit: None,
     }
 }
 
@@ -243,9 +261,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_estimates_remaining_time() {
-        let took = Duration::from_secs(10);
-        assert_eq!(progress(0, 400, took), "0 of 400 slots moved");
-        assert_eq!(progress(100, 300, took), "100 of 400 slots moved, about 30 s left");
+    fn progress_estimates_the_rest() {
+        assert_eq!(progress(0, 0, 100, Duration::ZERO).remaining_seconds, None);
+        let transfer = progress(25, 10 << 20, 75, Duration::from_secs(2));
+        assert_eq!(transfer.to_string(), "10.0M of 40.0M at 5.0M/s, about 6 s left");
     }
 }

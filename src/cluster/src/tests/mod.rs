@@ -20,6 +20,7 @@ mod lease_after_reopen;
 mod locks;
 mod migration;
 mod multi_group;
+mod operate;
 mod pipeline_order;
 mod read_through;
 mod rebalance;

@@ -34,11 +34,11 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
             .get(group)
             .is_some_and(|replica| replica.status().voters() == members)
     };
-    until("the new id votes instead of the old one", || is_voter_set(META_GROUP) && is_voter_set(1)).await;
+    cluster.ready(1).await;
+    assert!(is_voter_set(META_GROUP) && is_voter_set(1), "it is ready before it votes instead of the old id");
     let metadata = || cluster.at(2).control.requests.router.metadata().unwrap();
     until("the old id is removed", || metadata().removed.contains(&1)).await;
     assert!(metadata().nodes.keys().eq(&members) && metadata().replaced.is_empty());
-    cluster.ready(1).await;
     assert_eq!(read(cluster.at(1), "key", Consistency::Linearizable).await.unwrap().unwrap(), "value");
 }
 

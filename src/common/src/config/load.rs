@@ -167,7 +167,7 @@ fn is_called(setting: &Setting, name: &str) -> bool {
     setting.name == name || setting.redis_name() == Some(name)
 }
 
-fn similar_setting(name: &str) -> Option<&'static Setting> {
+pub(super) fn similar_setting(name: &str) -> Option<&'static Setting> {
     let names: Vec<&str> = SETTINGS.iter().flat_map(|s| [Some(s.name), s.redis_name()]).flatten().collect();
     let similar = closest(name, &names)?;
     SETTINGS.iter().find(|setting| is_called(setting, similar))

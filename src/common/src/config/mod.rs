@@ -1,10 +1,11 @@
 //! Node configuration and its sources: flags, environment, file and defaults.
 //!
 //! [`settings`] defines every setting once. [`load`] merges the sources. [`validation`] rejects invalid
-//! configurations.
+//! configurations. [`online`] applies the values that were set for the whole cluster while it runs.
 
 pub mod load;
 pub mod node_defaults;
+pub mod online;
 pub mod read_consistency;
 pub mod settings;
 pub(crate) mod spelling;
@@ -57,6 +58,15 @@ pub struct Config {
     /// The maximum number of HTTP connections. It is no setting, but a low limit of open files lowers it.
     #[serde(skip)]
     pub http_connections: usize,
+    /// The highest `resp_connections` that the limit of open files allows.
+    #[serde(skip)]
+    pub resp_connections_ceiling: usize,
+    /// The highest `memory_max` that fits into the memory of the machine or container, in bytes.
+    #[serde(skip)]
+    pub memory_max_ceiling: u64,
+    /// The text and the source of each setting when the node started.
+    #[serde(skip)]
+    pub sources: Vec<load::RawSetting>,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
     pub resp_debug: bool,
     /// The name under which Sentinel clients look up the master.
@@ -117,8 +127,10 @@ pub struct Config {
     pub snapshot_log: u64,
     /// Seconds after which a group with new entries takes a snapshot.
     pub snapshot_interval: u64,
-    /// The limit on snapshot bytes sent per second, to all followers combined.
+    /// The most snapshot bytes sent per second, to all followers combined. Below it, the rate adapts to client latency.
     pub snapshot_rate: u64,
+    /// The time between two comparisons of all replicas, in ms. 0 disables them.
+    pub verify_interval: u64,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -147,6 +159,9 @@ impl Default for Config {
             ordered_pipelines: true,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,
             http_connections: crate::limits::HTTP_CONNECTIONS_MAX,
+            resp_connections_ceiling: usize::MAX,
+            memory_max_ceiling: u64::MAX,
+            sources: Vec::new(),
             resp_debug: false,
             sentinel_master_name: "quorate".to_owned(),
             tls_cert: None,
@@ -176,7 +191,8 @@ impl Default for Config {
             log_segment: 64 << 20,
             snapshot_log: 64 << 20,
             snapshot_interval: 600,
-            snapshot_rate: 16 << 20,
+            snapshot_rate: 1 << 30,
+            verify_interval: 86_400_000,
             heartbeat: 50,
             election_min: 250,
             election_max: 500,

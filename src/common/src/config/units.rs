@@ -115,6 +115,33 @@ pub fn format_size(bytes: u64) -> String {
     format!("{}{name}", bytes >> shift)
 }
 
+/// Formats a number of bytes with a unit and about three digits: `512B`, `3.1G`.
+pub fn format_bytes(bytes: u64) -> String {
+    let (number, unit) = scaled(bytes);
+    format!("{number}{unit}")
+}
+
+/// Formats a number of bytes with its limit: `3.1/8.0G`, or `12.0M/8.0G` if the units differ.
+pub fn format_usage(bytes: u64, max: u64) -> String {
+    let ((number, unit), (number_max, unit_max)) = (scaled(bytes), scaled(max));
+    let unit = if unit == unit_max { "" } else { unit };
+    format!("{number}{unit}/{number_max}{unit_max}")
+}
+
+fn scaled(bytes: u64) -> (String, &'static str) {
+    const UNITS: [&str; 6] = ["B", "K", "M", "G", "T", "P"];
+    if bytes < 1024 {
+        return (bytes.to_string(), UNITS[0]);
+    }
+    let (mut tenths, mut unit) = (u128::from(bytes) * 10, 0);
+    // Takes larger units until the number, rounded to a tenth, is below 1024.
+    while tenths >= 10_235 && unit + 1 < UNITS.len() {
+        tenths = (tenths + 512) / 1024;
+        unit += 1;
+    }
+    (format!("{}.{}", tenths / 10, tenths % 10), UNITS[unit])
+}
+
 impl Quantity {
     fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, String> {
         let (number, unit) = split_unit(text.trim());

@@ -11,6 +11,8 @@ use crate::limits::{NODES_MAX, SYNC_WITHIN_MS_MAX};
 
 /// The smallest segment of the log, in bytes.
 pub const LOG_SEGMENT_MIN: u64 = 1 << 20;
+/// The lowest memory limit, in bytes. Anything less is probably a size without its unit.
+pub const MEMORY_MAX_MIN: u64 = 8 << 20;
 /// The lowest limit on snapshot bytes sent in one second. With less, one chunk would take too long.
 pub const SNAPSHOT_RATE_MIN: u64 = 64 << 10;
 /// The number of heartbeats that must fit into the shortest election timeout, so that two may be lost.
@@ -114,7 +116,7 @@ fn check_sizes(config: &Config, errors: &mut Vec<String>) {
             errors.push(format!("{flag} is {given}, but must be from {min} to {max}{suggestion}"));
         }
     };
-    check("--memory-max", config.memory_max, 8 * MIB..=64 * TIB, default.memory_max);
+    check("--memory-max", config.memory_max, MEMORY_MAX_MIN..=64 * TIB, default.memory_max);
     if config.client_memory_max != 0 {
         check("--client-memory-max", config.client_memory_max, MIB..=64 * TIB, 512 * MIB);
     }
@@ -139,6 +141,7 @@ fn check_timing(config: &Config, errors: &mut Vec<String>) {
         ("--election-min", shortest, HEARTBEATS_PER_ELECTION_MIN..=MINUTE),
         ("--election-max", longest, HEARTBEATS_PER_ELECTION_MIN..=2 * MINUTE),
         ("--sync-within", config.sync_within, 0..=SYNC_WITHIN_MS_MAX),
+        ("--verify-interval", config.verify_interval, 0..=365 * DAY),
         ("--slow-log", config.slow_log, 0..=HOUR),
         ("--replace-after", config.replace_after, SECOND..=365 * DAY),
         ("--snapshot-interval", config.snapshot_interval.saturating_mul(SECOND), SECOND..=30 * DAY),

@@ -6,6 +6,7 @@
 //! batch is never proposed twice.
 
 mod async_ack;
+pub(crate) mod throttle;
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -29,12 +30,14 @@ use quorate_state::command::{
 };
 use quorate_util::clock::wall_ms;
 use raft_store::types::{LeaderId, TypeConfig};
+use throttle::WriteThrottle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
 
 use crate::leadership::{Leadership, NotLeader};
 use crate::limits::{PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
+use crate::snapshot::throttle::SnapshotThrottle;
 
 /// The random id of a transaction's latches. It is the same in all groups.
 pub type LatchId = u64;
@@ -191,6 +194,7 @@ type TimedResult = (ProposeResult, Duration);
 #[derive(Clone)]
 pub(crate) struct Batcher {
     pub(crate) async_writes: Arc<AsyncWrites>,
+    pub(crate) throttle: Arc<WriteThrottle>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -207,7 +211,7 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(crate) fn spawn(leadership: Leadership) -> Self {
+    pub(crate) fn spawn(leadership: Leadership, snapshot_throttle: Arc<SnapshotThrottle>) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued {
             commands: AtomicUsize::new(0),
@@ -215,7 +219,10 @@ impl Batcher {
             sizes: histogram(ENTRY_COMMANDS_BUCKETS),
         });
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
+        let throttle = Arc::new(WriteThrottle::default());
         let worker = BatchWorker {
+            throttle: throttle.clone(),
+            snapshot_throttle,
             ready_leader: None,
             leadership,
             proposals,
@@ -225,7 +232,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
-        Self { async_writes, queue, queued }
+        Self { async_writes, throttle, queue, queued }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -297,6 +304,8 @@ struct BatchWorker {
     proposals: mpsc::Receiver<Proposal>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
+    throttle: Arc<WriteThrottle>,
+    snapshot_throttle: Arc<SnapshotThrottle>,
     #[cfg(feature = "mutants")]
     ahead: crate::mutants::Ahead,
 }
@@ -316,6 +325,7 @@ impl BatchWorker {
     async fn run(mut self) {
         while let Some(first) = self.proposals.recv().await {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
+            self.throttle.admit().await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {
@@ -383,9 +393,12 @@ impl BatchWorker {
         let (entry, waiters) = self.pack(first);
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
+        self.throttle.charge(entry.as_bytes().len());
+        let (started, snapshot_throttle) = (Instant::now(), self.snapshot_throttle.clone());
         let outcome = self.submit(leader, entry).await;
         task::spawn(async move {
             let outcome = outcome.await;
+            snapshot_throttle.record_latency(started.elapsed());
             drop(permit);
             send_results(outcome, waiters);
         });

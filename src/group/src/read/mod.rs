@@ -41,6 +41,7 @@ use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
 use crate::limits::{QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
+use crate::snapshot::throttle::SnapshotThrottle;
 use crate::status::Status;
 use crate::{Raft, wire};
 
@@ -82,6 +83,7 @@ pub struct Reads {
     /// The reads that wait for a round to begin, by whether a lease is sufficient for them.
     rounds: Batches<bool, ReadIndexResult>,
     leader_lease: LeaderLease,
+    snapshot_throttle: Arc<SnapshotThrottle>,
     /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
     /// clock. That clock also counts the time for which the machine is suspended. The value is one more
     /// than that time, or 0 before the first round.
@@ -101,6 +103,7 @@ impl Reads {
         batcher: Batcher,
         latches: Arc<Latches>,
         leader_lease: LeaderLease,
+        snapshot_throttle: Arc<SnapshotThrottle>,
     ) -> Self {
         let leadership = status.leadership.clone();
         Self {
@@ -111,6 +114,7 @@ impl Reads {
             status,
             latches,
             leader_lease,
+            snapshot_throttle,
             fresh_at: AtomicU64::new(0),
             missed_read_index: AtomicU64::new(0),
             refreshing: AtomicBool::new(false),
@@ -314,8 +318,9 @@ impl Reads {
             execution.close()
         };
         let round = async {
-            let started_ms = boot_ms();
+            let (started, started_ms) = (Instant::now(), boot_ms());
             let index = self.read_index(is_lease).await?;
+            self.snapshot_throttle.record_latency(started.elapsed());
             self.caught_up(index, started_ms).await?;
             self.established().await.map(|_| index)
         };

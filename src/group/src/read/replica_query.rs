@@ -264,7 +264,7 @@ impl Reads {
         let (recorder, stats) = (self.read_recorder(), &self.leadership.applied.key_stats);
         let now_s = stats.now_s();
         map.get_many(reads, READ_RESPONSE_BYTES_MAX, |read, found, position| {
-            if let Lookup::Hit(_) = found {
+            if matches!(found, Lookup::Hit(_)) && !matches!(read.part(), ValuePart::Preview) {
                 recorder.record(read.key().namespace(), position, map.version());
                 // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
                 if !matches!(read.part(), ValuePart::Metadata) {

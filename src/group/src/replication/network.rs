@@ -42,7 +42,8 @@ use crate::limits::{
     APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF,
     SNAPSHOT_RETRY_PAUSE,
 };
-use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
+use crate::snapshot::send::{SendError, SnapshotSender};
+use crate::snapshot::throttle::SnapshotThrottle;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
 use crate::wire;
 use crate::wire::AppendHeader;

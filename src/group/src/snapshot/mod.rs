@@ -3,4 +3,5 @@
 pub(crate) mod receive;
 pub(crate) mod repair;
 pub(crate) mod send;
+pub(crate) mod throttle;
 pub(crate) mod transfer_pin;

@@ -8,6 +8,7 @@
 //! ([`raft_store::LiveInstall`]).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -36,6 +37,7 @@ enum Message {
 #[derive(Debug)]
 pub struct SnapshotReceiver {
     queue: mpsc::Sender<(Message, Responder)>,
+    messages: AtomicU64,
 }
 
 impl SnapshotReceiver {
@@ -53,7 +55,12 @@ impl SnapshotReceiver {
         let (queue, messages) = mpsc::channel(SNAPSHOT_MESSAGES_QUEUED_MAX);
         let worker = ReceiveWorker { group, store, to, kept_for, last_stream: 0, stream: None };
         task::spawn(worker.run(messages));
-        Self { queue }
+        Self { queue, messages: AtomicU64::new(0) }
+    }
+
+    /// Returns the number of messages received so far, which shows whether a transfer makes progress.
+    pub fn messages(&self) -> u64 {
+        self.messages.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -64,6 +71,7 @@ impl SnapshotReceiver {
     /// attempt.
     pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let message = wire::decode(body, |input| message(service, input))?;
+        self.messages.fetch_add(1, Ordering::Relaxed);
         let _ = self.queue.try_send((message, responder));
         Ok(())
     }

@@ -10,59 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, put_u32};
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::{SnapshotError, StoredSnapshot};
 use raft_store::messages;
 use raft_store::types::Vote;
-use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::transfer_pin::OutgoingSnapshot;
-use crate::limits::{
-    SNAPSHOT_BYTES_IN_FLIGHT_MAX, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX,
-    SNAPSHOT_INSTALL_TIMEOUT,
-};
+use super::throttle::SnapshotThrottle;
+use super::transfer_pin::{OutgoingSnapshot, install_timeout};
+use crate::limits::{SNAPSHOT_BYTES_IN_FLIGHT_MAX, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 use crate::wire;
 use crate::wire::Offer;
-
-/// Rate-limits a node's outgoing snapshots, so that they leave CPU, disk and network capacity for writes: a
-/// token bucket without burst, shared by all streams. It also limits their memory, since a node may send
-/// snapshots of many groups at once.
-#[derive(Debug)]
-pub struct SnapshotThrottle {
-    bytes_per_s: u64,
-    /// Locked by the stream that is reading a chunk and waiting for its share.
-    reading: AsyncMutex<()>,
-    in_flight: Arc<Semaphore>,
-    /// When the rate limit will have covered all snapshot bytes admitted so far.
-    paid_at: Mutex<Instant>,
-}
-
-impl SnapshotThrottle {
-    /// Creates a throttle that admits `bytes_per_s` bytes per second, which must be at least 1.
-    pub fn new(bytes_per_s: u64) -> Self {
-        let (reading, in_flight) =
-            (AsyncMutex::new(()), Arc::new(Semaphore::new(SNAPSHOT_BYTES_IN_FLIGHT_MAX)));
-        Self { bytes_per_s: bytes_per_s.max(1), reading, in_flight, paid_at: Mutex::new(Instant::now()) }
-    }
-
-    /// Waits until `bytes` may be sent. They count against the rate even if the caller cancels.
-    async fn acquire(&self, bytes: usize) {
-        tokio::time::sleep_until(self.reserve(bytes, Instant::now())).await;
-    }
-
-    /// Returns when `bytes` requested at `now` may be sent, which is after all earlier reservations.
-    fn reserve(&self, bytes: usize, now: Instant) -> Instant {
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
-        let mut paid_at = self.paid_at.lock();
-        let goes_at = now.max(*paid_at);
-        *paid_at = goes_at + cost;
-        goes_at
-    }
-}
 
 /// The reason why a snapshot was not sent completely.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +65,7 @@ impl SnapshotSender {
         let (stream, next) = self.begin(snapshot).await?;
         // Pin only after the response, so that an unresponsive receiver pins nothing.
         self.outgoing.begin(self.target, snapshot);
+        let progress = self.outgoing.open_stream(self.target, snapshot, next);
         let (sender, source) = (self.clone(), snapshot.clone());
         // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
         futures_util::stream::iter(next..snapshot.chunks())
@@ -113,6 +74,7 @@ impl SnapshotSender {
             .buffered(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX)
             .try_for_each(|()| {
                 *arrived += 1;
+                progress.count_chunk();
                 self.outgoing.record_progress(snapshot);
                 futures_util::future::ready(Ok(()))
             })
@@ -121,7 +83,7 @@ impl SnapshotSender {
             put_u32(out, stream);
             messages::put_vote(out, vote);
         };
-        let response = self.call(wire::SNAPSHOT_END, put, SNAPSHOT_INSTALL_TIMEOUT).await?;
+        let response = self.call(wire::SNAPSHOT_END, put, install_timeout(snapshot.chunks())).await?;
         self.outgoing.done(self.target, snapshot);
         Ok(wire::decode(response, messages::vote)?)
     }
@@ -176,22 +138,5 @@ impl SnapshotSender {
             throttle.in_flight.clone().acquire_many_owned(share).await.map_err(|error| unreadable(&error))?;
         throttle.acquire(frame.len()).await;
         Ok(Chunk { index, frame, share })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn rate_is_shared_and_idle_time_earns_no_burst() {
-        let throttle = SnapshotThrottle::new(1000);
-        let start = Instant::now() + Duration::from_secs(1);
-        let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(throttle.reserve(500, at(0)), at(0));
-        assert_eq!(throttle.reserve(250, at(0)), at(500));
-        assert_eq!(throttle.reserve(1, at(600)), at(750));
-        assert_eq!(throttle.reserve(1000, at(9000)), at(9000));
-        assert_eq!(throttle.reserve(1, at(9000)), at(10_000));
     }
 }

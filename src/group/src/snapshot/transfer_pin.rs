@@ -6,18 +6,55 @@
 //!
 //! The pin lasts until every follower that started receiving the snapshot has installed it and has caught up
 //! to the part of the log that is retained anyway. It is released earlier if no chunk or entry is delivered
-//! for slightly longer than [`SNAPSHOT_RESUME_WITHIN`], or if the node needs the disk space.
+//! for slightly longer than [`SNAPSHOT_RESUME_WITHIN`], or if the node needs the disk space. The time that a follower takes to
+//! install the snapshot does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::NodeId;
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_snapshots::StoredSnapshot;
 use raft_store::SnapshotPin;
 use tokio::time::Instant;
 
-use crate::limits::SNAPSHOT_RESUME_WITHIN;
+use crate::limits::{SNAPSHOT_RESUME_WITHIN, whole_state_timeout};
+
+/// Returns how long a replica may take to install a snapshot of this many chunks.
+pub(crate) fn install_timeout(chunks: u32) -> Duration {
+    whole_state_timeout(u64::from(chunks) * SNAPSHOT_CHUNK_BYTES as u64)
+}
+
+/// How much of a snapshot one follower has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StreamProgress {
+    pub(crate) last_index: u64,
+    pub(crate) sent_chunks: u32,
+    pub(crate) chunks: u32,
+    pub(crate) bytes: u64,
+}
+
+impl StreamProgress {
+    pub(crate) fn is_installing(&self) -> bool {
+        self.sent_chunks >= self.chunks
+    }
+
+    /// Estimates the bytes that were sent, as if all chunks had the same size.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        (u128::from(self.bytes) * u128::from(self.sent_chunks) / u128::from(self.chunks.max(1))) as u64
+    }
+}
+
+/// Reports the progress of one attempt to send a snapshot, until it is dropped.
+pub(crate) struct OpenStream(Arc<Mutex<StreamProgress>>);
+
+impl OpenStream {
+    pub(crate) fn count_chunk(&self) {
+        self.0.lock().sent_chunks += 1;
+    }
+}
 
 #[derive(Debug)]
 struct PinnedSnapshot {
@@ -45,6 +82,7 @@ struct OutgoingState {
     /// The last index that was purged or whose purge was requested. openraft may purge later, but no longer
     /// sends entries up to that index.
     purged_upto: u64,
+    streams: BTreeMap<NodeId, Weak<Mutex<StreamProgress>>>,
 }
 
 impl OutgoingSnapshot {
@@ -56,7 +94,7 @@ impl OutgoingSnapshot {
     /// sent unpinned. So is a snapshot whose following log was purged before the follower responded: the
     /// follower could not continue from it, and would receive the same snapshot forever.
     pub(crate) fn begin(&self, target: NodeId, snapshot: &StoredSnapshot) {
-        let OutgoingState { pinned, purged_upto } = &mut *self.state.lock();
+        let OutgoingState { pinned, purged_upto, .. } = &mut *self.state.lock();
         if pinned.is_none() && *purged_upto > last_in(snapshot) {
             return;
         }
@@ -70,6 +108,36 @@ impl OutgoingSnapshot {
             pinned.to.insert(target);
             pinned.behind.remove(&target);
         }
+    }
+
+    /// Begins to report the progress of `target`, which already has `sent_chunks` of the snapshot.
+    pub(crate) fn open_stream(
+        &self,
+        target: NodeId,
+        snapshot: &StoredSnapshot,
+        sent_chunks: u32,
+    ) -> OpenStream {
+        let (last_index, chunks, bytes) = (last_in(snapshot), snapshot.chunks(), snapshot.bytes());
+        let progress = Arc::new(Mutex::new(StreamProgress { last_index, sent_chunks, chunks, bytes }));
+        let streams = &mut self.state.lock().streams;
+        streams.retain(|_, stream| stream.strong_count() > 0);
+        streams.insert(target, Arc::downgrade(&progress));
+        OpenStream(progress)
+    }
+
+    /// Returns the progress of the snapshot that `target` is receiving or installing now.
+    pub(crate) fn stream_to(&self, target: NodeId) -> Option<StreamProgress> {
+        let stream = self.state.lock().streams.get(&target)?.upgrade()?;
+        Some(*stream.lock())
+    }
+
+    /// Returns whether the log is retained for `target`.
+    pub(crate) fn is_pinned_for(&self, target: NodeId) -> bool {
+        let state = self.state.lock();
+        state
+            .pinned
+            .as_ref()
+            .is_some_and(|pinned| pinned.to.contains(&target) || pinned.behind.contains_key(&target))
     }
 
     pub(crate) fn record_progress(&self, snapshot: &StoredSnapshot) {
@@ -119,8 +187,10 @@ impl OutgoingSnapshot {
         let mut state = self.state.lock();
         state.purged_upto = state.purged_upto.max(purged.unwrap_or(0));
         let purged_upto = state.purged_upto;
+        let is_installing =
+            state.streams.values().filter_map(Weak::upgrade).any(|stream| stream.lock().is_installing());
         self.release_if(&mut state.pinned, |pinned| {
-            pinned.is_stale(now) || purged_upto > pinned.last_index()
+            pinned.is_stale(now) && !is_installing || purged_upto > pinned.last_index()
         });
         state.pinned.as_ref().map(PinnedSnapshot::last_index)
     }
@@ -262,6 +332,17 @@ mod tests {
         assert_eq!(pin.get().map(|pinned| pinned.id()), Some(second.id()));
         assert_eq!(outgoing.reserve_purge(25), 20, "the log after the pinned snapshot is retained");
         assert_eq!(outgoing.pinned_index(Some(4), Instant::now()), Some(20));
+    }
+
+    #[tokio::test]
+    async fn slow_install_keeps_the_pin() {
+        let (_dir, _, outgoing, [first, _]) = outgoing();
+        outgoing.begin(2, &first);
+        let stream = outgoing.open_stream(2, &first, first.chunks());
+        let much_later = Instant::now() + 10 * SNAPSHOT_RESUME_WITHIN;
+        assert_eq!(outgoing.pinned_index(None, much_later), Some(10));
+        drop(stream);
+        assert_eq!(outgoing.pinned_index(None, much_later), None);
     }
 
     #[tokio::test]

@@ -19,6 +19,7 @@ pub(super) struct SeenMessage {
     pub(super) at: Instant,
     pub(super) from: NodeId,
     pub(super) service: Service,
+    pub(super) bytes: usize,
 }
 
 type Refuse = Box<dyn FnMut(&SeenMessage) -> bool + Send>;
@@ -77,7 +78,7 @@ impl MessageFilter {
 
 impl Handler for MessageFilter {
     fn handle(&self, from: CallOrigin, service: Service, body: Bytes, responder: Responder) {
-        let seen = SeenMessage { at: Instant::now(), from: from.node, service };
+        let seen = SeenMessage { at: Instant::now(), from: from.node, service, bytes: body.len() };
         self.seen.lock().push(seen);
         let refused = (self.refuse.lock())(&seen);
         let group = self.group.read().clone().filter(|_| !refused);

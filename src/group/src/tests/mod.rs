@@ -9,6 +9,7 @@ mod expiry;
 mod fault_injection;
 mod follower_reads;
 mod harness;
+mod health;
 mod helpers;
 mod late_responses;
 mod leases;

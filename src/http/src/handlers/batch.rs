@@ -23,7 +23,7 @@ use crate::middleware::auth;
 use crate::problem::{ApiResult, Problem, bad_request};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
-use crate::value_encoding::decode_base64;
+use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
 use crate::{AppState, idempotency, request_body, response};
 
@@ -51,6 +51,15 @@ struct Item<'a> {
     meta: ResponseMeta,
     #[serde(flatten)]
     body: Body<'a>,
+    #[serde(flatten)]
+    preview: Option<Preview>,
+}
+
+/// What a preview shows instead of the value.
+#[derive(Serialize)]
+struct Preview {
+    size: u64,
+    preview_b64: String,
 }
 
 /// The response body of `POST /v1/batch`.
@@ -61,10 +70,12 @@ struct Results {
 
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness", "values"])?;
+    let query =
+        Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness", "values", "preview"])?;
     let deadline = query.deadline()?;
     query.freshness()?;
     query.flag("values")?;
+    query.flag("preview")?;
     idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
@@ -95,7 +106,11 @@ pub(crate) fn parse(
         let (consistency, max_staleness) = query.freshness()?;
         let key = target.key.clone();
         caller.check_key(Verb::Read, &key)?;
-        let part = if query.get("values") == Some("false") { ValuePart::Metadata } else { ValuePart::Full };
+        let part = match query.get("values") {
+            _ if query.flag("preview")? => ValuePart::Preview,
+            Some("false") => ValuePart::Metadata,
+            _ => ValuePart::Full,
+        };
         return Ok(BatchOperation::Read(target, Read { key, consistency, max_staleness, part }));
     }
     let edit = fields.write_operation(&["ns", "key", "key_b64", "if_version"], app.value_bytes_max())?;
@@ -166,10 +181,19 @@ async fn execute_reads(
     results: &mut Vec<Box<RawValue>>,
 ) -> Result<()> {
     let (targets, reads): (Vec<_>, Vec<_>) = run.into_iter().unzip();
+    let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
     let found = app.node.read_many(reads, deadline).await;
     let mut budget = YieldBudget::start();
     for (target, found) in targets.into_iter().zip(found) {
         results.push(match found {
+            Ok(mut found) if is_preview => {
+                let preview = found.entry.as_mut().map(|entry| Preview {
+                    size: entry.len,
+                    preview_b64: encode_base64(&std::mem::take(&mut entry.value)),
+                });
+                let meta = ResponseMeta::from_read(&found);
+                item(meta, response::from_read(target, &meta, found.entry.as_ref()), preview)?
+            }
             Ok(found) if response::is_heavy(&found.entry) => {
                 let target = target.clone();
                 let item = move || read_item(&target, ResponseMeta::from_read(&found), found.entry.as_ref());
@@ -205,7 +229,7 @@ pub(crate) fn read_item(
     meta: ResponseMeta,
     entry: Option<&Entry>,
 ) -> Result<Box<RawValue>> {
-    item(meta, response::from_read(target, &meta, entry))
+    item(meta, response::from_read(target, &meta, entry), None)
 }
 
 pub(crate) fn write_item(
@@ -214,14 +238,22 @@ pub(crate) fn write_item(
     result: Result<WriteOk>,
 ) -> Result<Box<RawValue>> {
     match result {
-        Ok(result) => item(ResponseMeta::from_write(&result), response::from_write(target, command, &result)),
+        Ok(result) => {
+            item(ResponseMeta::from_write(&result), response::from_write(target, command, &result), None)
+        }
         Err(error) => problem(&error),
     }
 }
 
-fn item(meta: ResponseMeta, response: Result<KeyResponse<'_>>) -> Result<Box<RawValue>> {
+fn item(
+    meta: ResponseMeta,
+    response: Result<KeyResponse<'_>>,
+    preview: Option<Preview>,
+) -> Result<Box<RawValue>> {
     match response {
-        Ok(KeyResponse { status, body }) => to_raw_json(&Item { status: status.as_u16(), meta, body }),
+        Ok(KeyResponse { status, body }) => {
+            to_raw_json(&Item { status: status.as_u16(), meta, body, preview })
+        }
         Err(error) => problem(&error),
     }
 }

@@ -1,10 +1,11 @@
-//! `/v1/cluster`: cluster status, bootstrap, membership and rebalancing.
+//! `/v1/cluster`: cluster status, bootstrap, membership, rebalancing, settings and events.
 
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::NodeId;
-use quorate_common::api_types::{NodeSpec, NodeView};
+use quorate_cluster::{SettingChanges, TinyMemory};
+use quorate_common::api_types::{Event, NodeSpec, NodeView};
 use quorate_node::errors::partly_applied;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,13 @@ pub(crate) struct Nodes {
     nodes: Vec<NodeView>,
 }
 
+/// The recent events of the cluster, newest first.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Events {
+    events: Vec<Event>,
+}
+
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     json(&admin.with_deadline(app.node.status().cluster()).await?)
@@ -99,8 +107,33 @@ pub(crate) async fn configure_rebalancing(State(app): State<AppState>, request: 
 }
 
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["node"])?;
+    let parse =
+        |text: &str| text.parse().map_err(|_| bad_request(format!("node must be a node id, got {text:?}")));
+    json(&app.node.history().last_hour(admin.query.get("node").map(parse).transpose()?)?)
+}
+
+pub(crate) async fn events(State(app): State<AppState>, request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
-    json(&app.node.history().last_hour()?)
+    json(&Events { events: app.node.events().recent().await })
+}
+
+pub(crate) async fn settings(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    json(&admin.with_deadline(app.node.settings().show()).await?)
+}
+
+pub(crate) async fn change_settings(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let changes: SettingChanges = request_body::read_object(&app, request, admin.deadline).await?;
+    admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused)).await?;
+    json(&changes)
+}
+
+pub(crate) async fn verify(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
+    let operation = admin.with_deadline(app.node.consistency_checks().start()).await?;
+    admin.operation_response(&app.node, operation).await
 }
 
 pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiResult {

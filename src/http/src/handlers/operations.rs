@@ -171,6 +171,7 @@ mod tests {
             detail: "node 4 is unreachable".into(),
             slots_moved: None,
             slots_total: None,
+            transfer: None,
             error: None,
             started_ms: 0,
             updated_ms: 0,

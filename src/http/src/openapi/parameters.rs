@@ -163,6 +163,16 @@ pub(super) const FILL_TOKEN: Parameter = header(
 pub(super) const VERBOSE: Parameter = query("verbose", "Show every check", flag);
 pub(super) const LOCAL: Parameter = query("local", "Show this node's replica instead of the leader's", flag);
 pub(super) const DIGEST: Parameter = query("digest", "Include a checksum of the replicated state", flag);
+pub(super) const HISTORY_NODE: Parameter = query(
+    "node",
+    "Only this node, instead of the sum of all",
+    || json!({ "type": "integer", "minimum": 1, "maximum": u32::MAX }),
+);
+pub(super) const PREVIEW: Parameter = query(
+    "preview",
+    "`true`: reads return `size` and `preview_b64` instead of the value, and do not count as accesses",
+    flag,
+);
 pub(super) const REPLICATION_FACTOR: Parameter = query(
     "replication_factor",
     "Show the plan for this replication factor, without changing it",
@@ -199,7 +209,7 @@ const REQUEST_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 
-const ALL: [&Parameter; 36] = [
+const ALL: [&Parameter; 38] = [
     &TOP,
     &TIMEOUT,
     &WAIT,
@@ -229,6 +239,8 @@ const ALL: [&Parameter; 36] = [
     &VERBOSE,
     &LOCAL,
     &DIGEST,
+    &HISTORY_NODE,
+    &PREVIEW,
     &REPLICATION_FACTOR,
     &ROUTE,
     &IF_MATCH,

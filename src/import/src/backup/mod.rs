@@ -1,5 +1,6 @@
 //! `quorate backup`: creates, lists, verifies, schedules and restores backups in a directory or an S3 bucket.
 
+mod capacity;
 mod exact;
 mod selection;
 
@@ -34,6 +35,7 @@ use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
+use self::capacity::Demand;
 use self::exact::{ExactRestore, KeyIndex, describe, is_lock};
 use self::selection::BackupSelection;
 use crate::bulk_writer::KeySender;
@@ -224,17 +226,18 @@ async fn schedule_backups(
 async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: bool) -> Result<(), Failure> {
     let started = Instant::now();
     let since = if incremental {
-        // Several clusters may share the location, and a cluster accepts only its own backup as the base.
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
         let (all, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
         warn_about_damaged(&damaged);
-        all.into_iter()
-            .rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster.cluster_id)
+        storage.base_for_increment(all, &cluster.cluster_id, 0).await.unwrap_or_else(|error| {
+            warn(&format!("the last full backup cannot be used: {error}"));
+            None
+        })
     } else {
         None
     };
     if incremental && since.is_none() {
-        warn("There is no full backup of this cluster yet, so this one is a full backup.");
+        warn("There is no usable full backup of this cluster, so this one is a full backup.");
     }
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
     let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
@@ -361,17 +364,26 @@ async fn restore(
     let (name, head, keys) = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
     let (mut total, mut index) = (0, KeyIndex::default());
+    let mut demand = Demand::new(if options.keep_ttl { head.taken_ms } else { wall_ms() });
     // Verify the entire backup first, so that a corrupt one changes nothing.
     check(keys, format, |copied| {
         if names.contains_key(&copied.key.namespace()) && !is_lock(copied) {
             total += 1;
             if options.exact {
                 index.insert(&copied.key);
+                demand.add(copied);
             }
         }
     })
     .await?;
     let target = ImportTarget { client: session.client.inner() };
+    if options.exact {
+        let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
+        let fits = demand.check(&head, &names, &target.namespaces().await?, &cluster);
+        fits.map_err(|detail| {
+            Failure::new(Exit::Conflict, "The backup does not fit, so nothing was restored", detail)
+        })?;
+    }
     let comparison =
         ExactRestore { target, head: &head, names: &names, is_explicit: only.is_some(), index, format };
     if options.dry_run {
@@ -530,11 +542,7 @@ pub(crate) async fn create_namespaces(
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
         let put =
             |body: &serde_json::Value| ApiRequest::new(Method::PUT, path.as_str()).json(body).idempotent();
-        let mut settings = json!(saved.settings);
-        // `CONFIG SET maxmemory` accepts a smaller quota than the HTTP API does.
-        if let Some(bytes) = saved.settings.memory_max_bytes {
-            settings["memory_max_bytes"] = bytes.max(quorate_common::namespace::MEMORY_QUOTA_MIN).into();
-        }
+        let settings = json!(saved.settings);
         let known =
             existing.iter().find(|known| known.name == saved.name || known.db.to_string() == saved.name);
         if let Some(known) = known {

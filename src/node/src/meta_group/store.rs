@@ -158,8 +158,13 @@ impl MetadataStore {
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the
-    /// metadata. The stored token registry is passed to `on_tokens` whenever the replica changes.
-    pub async fn follow(self: Arc<Self>, on_tokens: impl Fn(Option<Lookup>)) {
+    /// metadata. The stored token registry is passed to `on_tokens` whenever the replica changes. `on_metadata` gets each
+    /// version before anything else can see it.
+    pub async fn follow(
+        self: Arc<Self>,
+        on_tokens: impl Fn(Option<Lookup>),
+        on_metadata: impl Fn(&ClusterMetadata),
+    ) {
         let mut seen = 0;
         loop {
             let Some(meta) = self.storage.replicas.get(META_GROUP) else {
@@ -175,6 +180,7 @@ impl MetadataStore {
                 seen = entry.version;
                 match parse::<ClusterMetadata>(&entry) {
                     Ok(metadata) => {
+                        on_metadata(&metadata);
                         self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
                         self.requests.router.metadata.set(metadata);
                     }

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{NodeSpec, Operation, OperationState, SlotRange};
+use quorate_common::api_types::{ConsistencyView, NodeSpec, Operation, OperationState, SlotRange};
+use quorate_common::config::online::Overrides;
 use quorate_common::error::Result;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
 use quorate_state::command::AssignSlots;
@@ -28,6 +29,8 @@ use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
 pub const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
+
+const REPLICA_ADDITION_KINDS: [&str; 2] = ["add-voter", "add-learner"];
 
 /// The group that stores the cluster metadata, and no keys of clients.
 pub const META_GROUP: GroupId = 0;
@@ -128,6 +131,12 @@ pub struct ClusterMetadata {
     /// The number of times that `sentinel_master` has changed.
     #[serde(default)]
     pub sentinel_epoch: u64,
+    /// The settings that override the configuration of every node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub config: Overrides,
+    /// The results of the consistency checks.
+    #[serde(default)]
+    pub consistency: ConsistencyView,
     /// Recent admin operations, newest first.
     pub operations: Vec<Operation>,
 }
@@ -192,6 +201,8 @@ impl BootstrapPlan {
                 .find(|(_, node)| node.resp.is_some())
                 .map(|(&id, _)| id),
             sentinel_epoch: 0,
+            config: Overrides::new(),
+            consistency: ConsistencyView::default(),
             operations: Vec::new(),
         }
     }
@@ -271,7 +282,8 @@ impl ClusterMetadata {
             .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.is_enabled()))
     }
 
-    pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
+    /// Returns a namespace's keyspace events, or else those of the default namespace.
+    pub fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
         self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
     }
 
@@ -327,7 +339,7 @@ impl ClusterMetadata {
     /// Removes a node permanently. Returns `false` and changes nothing while the node is being added to a
     /// group, since it would remain in that group.
     pub fn remove_node(&mut self, node: NodeId) -> bool {
-        let is_added = self.has_running(&["add-voter", "add-learner"], node);
+        let is_added = self.has_running(&REPLICA_ADDITION_KINDS, node);
         if !is_added {
             self.nodes.remove(&node);
             self.drained.remove(&node);
@@ -340,6 +352,16 @@ impl ClusterMetadata {
     /// Returns whether a node may receive replicas: it is in the cluster and is not being removed.
     pub fn may_join_groups(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
+    }
+
+    /// Returns the number of voters below which a group is degraded. A cluster that has only ever had one node is a single
+    /// server by intention, whatever its replication factor.
+    pub fn voters_required(&self, group: GroupId) -> usize {
+        match group {
+            _ if self.nodes.len() == 1 && self.removed.is_empty() => 1,
+            META_GROUP => self.replication_factor.min(META_VOTERS_MAX),
+            _ => self.replication_factor,
+        }
     }
 
     /// Returns the advertised address of a node's standalone RESP port.
@@ -355,6 +377,13 @@ impl ClusterMetadata {
     fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
         self.running()
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
+    }
+
+    /// Returns whether a replica is being added to a group. A new leader would send its snapshot from the start.
+    pub fn is_adding_replica(&self, group: GroupId) -> bool {
+        self.running().any(|operation| {
+            operation.group == Some(group) && REPLICA_ADDITION_KINDS.contains(&operation.kind.as_str())
+        })
     }
 
     /// Returns the admin operations that have not finished.
@@ -411,6 +440,7 @@ impl ClusterMetadata {
         self.groups.remove(&group);
         self.slot_epochs.remove(&group);
         self.removed_groups.insert(group);
+        self.consistency.mismatches.retain(|mismatch| mismatch.group != group);
     }
 
     /// Returns the groups eligible to own slots. A new group is eligible only once it has all its replicas.
@@ -543,6 +573,7 @@ pub fn new_operation(by: NodeId, kind: &str, group: Option<GroupId>, node: Optio
         detail: "in progress".to_owned(),
         slots_moved: None,
         slots_total: None,
+        transfer: None,
         reason: None,
         error: None,
         started_ms: now_ms,

@@ -82,9 +82,6 @@ fn replication(groups: &[Arc<Group>], scrape: &mut Scrape) {
         groups.iter().filter(|group| group.leads()).map(|group| group.status().view(false)).collect();
     let voters = led.iter().map(|view| (view.summary.id, view.summary.voters.len()));
     scrape.gauge("quorate_group_voters", "Number of voters, reported by the leader.").by("group", voters);
-    let healthy = led.iter().map(|view| (view.summary.id, view.healthy_voters().count()));
-    let help = "Voters that recently acknowledged a heartbeat, reported by the leader.";
-    scrape.gauge("quorate_group_voters_healthy", help).by("group", healthy);
 
     let mut gauge = |name, help, value: fn(&ReplicaView) -> Option<f64>| {
         let mut family = scrape.gauge(name, help);

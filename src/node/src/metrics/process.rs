@@ -37,7 +37,7 @@ pub fn cpu_seconds() -> Option<[f64; 2]> {
 }
 
 /// Returns the physical memory of the machine, in bytes.
-pub(crate) fn system_memory_bytes() -> Option<u64> {
+pub fn system_memory_bytes() -> Option<u64> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;

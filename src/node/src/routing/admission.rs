@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::NamespaceId;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::rate_limit::RateLimiter;
 use quorate_group::{Batch, Group};
@@ -28,16 +29,16 @@ use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 
-const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max, add nodes, or let any key be \
-    evicted with `quorate namespace set default --eviction allkeys-s3-fifo`";
+const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
+    or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo`";
 
 /// Decides whether this node accepts a request.
 pub struct Admission {
     router: Arc<Router>,
     /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
     pub full_peers: Mutex<BTreeSet<NodeId>>,
-    /// The `memory-max` of the other nodes, as last polled.
-    pub memory_max: Mutex<BTreeMap<NodeId, u64>>,
+    /// The capacities of the other nodes, as last polled.
+    pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
     /// The rate limits of the namespaces.
     pub rates: RateLimiter<NamespaceId>,
 }
@@ -47,7 +48,7 @@ impl Admission {
         Self {
             router,
             full_peers: Mutex::default(),
-            memory_max: Mutex::default(),
+            capacities: Mutex::default(),
             rates: RateLimiter::default(),
         }
     }
@@ -74,7 +75,7 @@ impl Admission {
         if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
             self.router.storage.measure_memory();
         }
-        let (used, limit) = (self.router.storage.memory_bytes(), self.router.storage.config.memory_max);
+        let (used, limit) = (self.router.storage.memory_bytes(), self.router.storage.config().memory_max);
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
         let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
@@ -94,9 +95,11 @@ impl Admission {
         if used < limit || replica.quotas().can_evict() {
             return Ok(());
         }
+        // Lowering the limit leaves the node the memory that it was started with.
+        let provided = limit.max(self.router.storage.own_config.memory_max);
         let allowed =
-            if used - limit < limit / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
-        let has_script_reserve = used - limit < limit / MEMORY_SCRIPT_RESERVE_DIVISOR;
+            if used - limit < provided / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
+        let has_script_reserve = used - limit < provided / MEMORY_SCRIPT_RESERVE_DIVISOR;
         let is_allowed = |command: &Command| {
             command.growth_on(&replica.map().read()) <= allowed || has_script_reserve && command.allows_oom()
         };
@@ -121,9 +124,7 @@ impl Admission {
     /// The sender checks this, because the first chunk does not tell the leader whether the value is evictable.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
         let Some(metadata) = self.router.metadata() else { return Ok(()) };
-        let mut memory_max = self.memory_max.lock().clone();
-        memory_max.insert(self.router.id, self.router.storage.config.memory_max);
-        let Some(share) = group_quota(&metadata, &memory_max, group) else { return Ok(()) };
+        let Some(share) = group_quota(&metadata, &self.memory_limits(), group) else { return Ok(()) };
         for set in command.nested().chain([command]).filter_map(Command::as_set) {
             let bytes = set.value.len() as u64;
             let has_ttl = !matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep);
@@ -136,6 +137,14 @@ impl Admission {
             }
         }
         Ok(())
+    }
+
+    /// Returns the `memory-max` of this node, and of the other nodes whose capacity is known.
+    pub fn memory_limits(&self) -> BTreeMap<NodeId, u64> {
+        let storage = &self.router.storage;
+        let others = self.capacities.lock();
+        let others = others.iter().map(|(&node, capacity)| (node, storage.memory_max_of(capacity)));
+        others.chain([(storage.id, storage.config().memory_max)]).collect()
     }
 
     /// Fails with `disk-full` unless a majority of the group's voters has free disk space.

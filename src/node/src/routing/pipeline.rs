@@ -116,7 +116,8 @@ impl Requests {
         };
         let spans_groups =
             |command: &&Command| matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(None));
-        (!self.router.storage.config.ordered_pipelines || self.router.metadata.with(is_exempt) == Some(true))
+        (!self.router.storage.config().ordered_pipelines
+            || self.router.metadata.with(is_exempt) == Some(true))
             && !writes.iter().any(Command::may_return_data)
             && writes.iter().filter(spans_groups).count() <= PIPELINE_UNORDERED_TXNS_MAX
     }

@@ -48,7 +48,7 @@ pub struct DiskMonitor {
     /// The disk is full while fewer bytes than this are free.
     pub(crate) reserve_bytes: u64,
     /// A full disk stays full until this many bytes are free.
-    resume_bytes: u64,
+    pub(super) resume_bytes: u64,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
     /// The number of consecutive leadership transfer attempts for each group.

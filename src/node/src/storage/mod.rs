@@ -13,13 +13,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, free_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub use identity::{ClusterMembership, IdentityFile, NodeIdentity};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
-use quorate_common::config::Config;
+use quorate_common::config::online::{self, Capacity, Overrides};
+use quorate_common::config::{Config, units};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
@@ -27,6 +29,7 @@ pub(crate) use replica_registry::Replicas;
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
+use crate::limits::log_memory_max;
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
@@ -53,8 +56,11 @@ pub struct MemoryUsage {
 pub struct Storage {
     /// The id of this node.
     pub id: NodeId,
-    /// The configuration of this node.
-    pub config: Arc<Config>,
+    /// The configuration with which this node was started. [`Self::config`] returns the one in effect.
+    pub own_config: Arc<Config>,
+    config: ArcSwap<Config>,
+    /// The memory limit that is set for the cluster, if any.
+    cluster_memory_max: Mutex<Option<u64>>,
     /// The connections to the peers.
     pub transport: Transport,
     /// The open replicas.
@@ -93,7 +99,9 @@ impl Storage {
     pub fn new(config: Arc<Config>, deps: GroupDeps, identity: IdentityFile, disk: DiskMonitor) -> Self {
         Self {
             id: config.id,
-            config,
+            config: ArcSwap::new(config.clone()),
+            own_config: config,
+            cluster_memory_max: Mutex::default(),
             transport: deps.transport.clone(),
             replicas: Replicas::new(deps, &identity.identity),
             identity: Mutex::new(identity),
@@ -113,6 +121,26 @@ impl Storage {
             bootstrap_wait: Mutex::default(),
             draining: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the configuration in effect: this node's own, with the settings of the cluster.
+    pub fn config(&self) -> Arc<Config> {
+        self.config.load_full()
+    }
+
+    /// Puts the settings of the cluster into effect.
+    pub fn configure(&self, overrides: &Overrides) {
+        let config = online::effective(&self.own_config, overrides);
+        self.replicas.deps().log.set_cache_bytes(log_memory_max(config.memory_max));
+        let memory_max = overrides.get(online::MEMORY_MAX).and_then(|text| units::size(text).ok());
+        *self.cluster_memory_max.lock() = memory_max;
+        self.config.store(Arc::new(config));
+    }
+
+    /// Returns the memory limit of a node with this capacity. A peer's own report could predate the setting of the cluster, for
+    /// example after a restart, and a leader that believed it would evict keys.
+    pub(crate) fn memory_max_of(&self, capacity: &Capacity) -> u64 {
+        capacity.memory_max(*self.cluster_memory_max.lock())
     }
 
     /// Returns the random id of the data directory.
@@ -223,7 +251,7 @@ impl Storage {
 
     /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
     pub fn is_out_of_memory(&self) -> bool {
-        if self.memory_bytes() < self.config.memory_max {
+        if self.memory_bytes() < self.config().memory_max {
             return false;
         }
         let mut led = self.data_groups().filter(|group| group.leads()).peekable();
@@ -255,7 +283,7 @@ impl Storage {
             let storage = storage.clone();
             move |group| Some(storage.replicas.get(group)?.map().clone())
         };
-        blocking::spawn(move || storage.views.enforce_limits(storage.config.memory_max, map_of));
+        blocking::spawn(move || storage.views.enforce_limits(storage.config().memory_max, map_of));
     }
 
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.

@@ -1,25 +1,21 @@
-//! The snapshot policy: when a group needs a snapshot, and how long its log is retained for a follower. Pure.
+//! The snapshot policy: when a group needs a snapshot. Pure.
 //!
-//! A snapshot writes the whole map, so a larger map accumulates more log first: half the size of its last
-//! snapshot, clamped between `snapshot-log` and [`SNAPSHOT_LOG_TIMES_MAX`] times that. For snapshots of up to
-//! eight times `snapshot-log`, at most two snapshot bytes are written per log byte. For larger ones, the log
-//! to replay at startup stays limited.
+//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has bytes, as Redis does before
+//! it rewrites its append-only file. One snapshot byte is then written for each log byte. The log takes at most half of the disk
+//! space that the next snapshot leaves, and `snapshot-log` is the minimum.
 //!
 //! Log size alone does not limit startup time: a tiny change takes nearly as long to apply as one of a
 //! hundred bytes, and several times longer than loading a snapshot entry. So a snapshot is also due after
-//! [`SNAPSHOT_CHANGES`] changes, or after the group's entry count divided by [`SNAPSHOT_CHANGES_DIVISOR`] if
-//! that is larger. Replay time is then proportional to snapshot size, and at most four entries are written to
-//! snapshots per change.
+//! [`SNAPSHOT_CHANGES`] changes, or after one for each entry if the group has more.
 //!
 //! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
-//! outdated at once. Logs may then grow as long as they may for a follower: to four times the usual size, or
-//! by as much as the map has grown.
+//! outdated at once. Logs may then grow to four times `snapshot-log`, or by as much more as the map has grown.
 
 use std::time::Duration;
 
 use crate::limits::{
-    SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_LOG_TIMES_MAX,
-    SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
+    SNAPSHOT_CHANGES, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_FILLING_FACTOR, SNAPSHOT_RETRY_MAX,
+    SNAPSHOT_WORTH_DIVISOR,
 };
 
 /// Attempts to replace a corrupt snapshot are spaced like retries after this many failures.
@@ -39,7 +35,8 @@ pub struct Policy {
 /// The inputs to the snapshot policy for one group.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupStats {
-    pub(crate) log_bytes: u64,
+    /// The bytes by which the log may still grow without taking the disk space of the next snapshot.
+    pub(crate) room_bytes: u64,
     /// The approximate bytes of log written since the group's last snapshot.
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
@@ -66,14 +63,14 @@ impl Policy {
         Self { log: snapshot_log, changes: SNAPSHOT_CHANGES, interval }
     }
 
-    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced.
+    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced, if the disk has room.
     pub fn threshold(&self, snapshot_bytes: u64) -> u64 {
-        (snapshot_bytes / 2).clamp(self.log, self.log.saturating_mul(SNAPSHOT_LOG_TIMES_MAX))
+        snapshot_bytes.max(self.log)
     }
 
     /// Returns the number of changes after which a snapshot of `keys` entries is replaced.
     pub fn changes(&self, keys: u64) -> u64 {
-        self.changes.max(keys / SNAPSHOT_CHANGES_DIVISOR)
+        self.changes.max(keys)
     }
 
     /// Returns how many bytes of log to retain before the snapshot, for slightly lagging followers.
@@ -81,15 +78,9 @@ impl Policy {
         self.log / 4
     }
 
-    /// Returns whether the log has grown too long to be retained for a follower that is receiving a snapshot.
-    pub(crate) fn exceeds_retention(&self, stats: &GroupStats) -> bool {
-        stats.in_flight && stats.log_bytes > self.longest(stats)
-    }
-
-    /// Returns the maximum log size while a snapshot is postponed.
-    fn longest(&self, stats: &GroupStats) -> u64 {
-        let usual = self.threshold(stats.snapshot_bytes);
-        usual.saturating_mul(SNAPSHOT_PINNED_LOG_FACTOR_MAX).max(usual.saturating_add(stats.grown_bytes))
+    /// Returns whether the disk is too full to retain `new_bytes` of log for a follower that needs a snapshot.
+    pub(crate) fn exceeds_retention(&self, new_bytes: u64, room_bytes: u64) -> bool {
+        room_bytes == 0 && new_bytes > self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR)
     }
 
     /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
@@ -105,9 +96,11 @@ impl Policy {
         }
         let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.keys));
         if stats.filling {
-            bytes = self.longest(stats);
-            changes *= SNAPSHOT_PINNED_LOG_FACTOR_MAX;
+            bytes =
+                bytes.saturating_add(stats.grown_bytes).max(self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR));
+            changes *= SNAPSHOT_FILLING_FACTOR;
         }
+        let bytes = bytes.min(stats.room_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
         let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR;
@@ -129,12 +122,12 @@ mod tests {
 
     fn stats(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> GroupStats {
         let waited = Duration::from_secs(waited);
-        GroupStats { log_bytes: new_bytes, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
+        GroupStats { room_bytes: u64::MAX, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
     }
 
     #[test]
     fn large_snapshots_wait_for_more_log() {
-        for (snapshot, threshold) in [(0, 1000), (2000, 1000), (5000, 2500), (8000, 4000), (u64::MAX, 4000)] {
+        for (snapshot, threshold) in [(0, 1000), (1000, 1000), (5000, 5000), (1 << 40, 1 << 40)] {
             assert_eq!(POLICY.threshold(snapshot), threshold, "{snapshot}");
             assert_eq!(POLICY.urgency(&stats(threshold - 1, snapshot, 0)), None);
             assert_eq!(POLICY.urgency(&stats(threshold, snapshot, 0)), Some(1.0));
@@ -143,17 +136,11 @@ mod tests {
 
     #[test]
     fn many_small_changes_trigger_a_snapshot() {
-        let few = 4 * SNAPSHOT_CHANGES - 1;
-        for (keys, changes) in [(0, 500_000), (few, 500_000), (8_000_000, 2_000_000)] {
+        let few = SNAPSHOT_CHANGES - 1;
+        for (keys, changes) in [(0, 500_000), (few, 500_000), (8_000_000, 8_000_000)] {
             let after = |changes| POLICY.urgency(&GroupStats { keys, changes, ..stats(10, 6400, 0) });
             assert_eq!((after(changes - 1), after(changes)), (None, Some(1.0)), "{keys} entries");
         }
-        let sending = GroupStats { changes: u64::MAX, in_flight: true, ..stats(10, 0, 0) };
-        assert_eq!(
-            (POLICY.urgency(&sending), POLICY.exceeds_retention(&sending)),
-            (None, false),
-            "the log waits"
-        );
     }
 
     #[test]
@@ -166,16 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn log_is_retained_for_a_follower_up_to_a_limit() {
-        let sending = |bytes| GroupStats { in_flight: true, ..stats(bytes, 0, 0) };
-        assert_eq!(POLICY.urgency(&sending(4000)), None);
-        assert!(!POLICY.exceeds_retention(&sending(4000)));
-        assert!(POLICY.exceeds_retention(&sending(4001)));
-        assert!(
-            !POLICY.exceeds_retention(&GroupStats { grown_bytes: 4000, ..sending(4001) }),
-            "a snapshot would be as large"
+    fn log_is_retained_for_a_follower_while_the_disk_has_room() {
+        assert_eq!(
+            POLICY.urgency(&GroupStats { in_flight: true, changes: u64::MAX, ..stats(1 << 40, 0, 6000) }),
+            None
         );
-        assert!(!POLICY.exceeds_retention(&stats(4001, 0, 0)), "no follower is receiving a snapshot");
+        assert!(!POLICY.exceeds_retention(1 << 40, 1) && !POLICY.exceeds_retention(4000, 0));
+        assert!(POLICY.exceeds_retention(4001, 0));
+    }
+
+    #[test]
+    fn log_leaves_room_for_the_next_snapshot() {
+        let with_room = |new_bytes, room_bytes| {
+            POLICY.urgency(&GroupStats { room_bytes, ..stats(new_bytes, 1 << 20, 0) })
+        };
+        assert_eq!((with_room(4999, 5001), with_room(5000, 5000)), (None, Some(1.0)));
+        assert_eq!((with_room(999, 0), with_room(1000, 0)), (None, Some(1.0)));
     }
 
     #[test]

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::{GroupId, NodeId, task};
 use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
-use quorate_net::transport::{CallOrigin, Lane, Responder, Service};
+use quorate_net::transport::{CallError, CallOrigin, Lane, Responder, Service};
 
 use crate::errors::conflict;
-use crate::limits::{REPAIR_RETRY, REPAIR_TIMEOUT};
+use crate::limits::{REPAIR_RETRY, REPAIR_STALLED_MAX, REPAIR_TIMEOUT};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
@@ -87,13 +87,27 @@ impl Storage {
             SnapshotReceiver::spawn(need.group, deps.snapshots.clone(), Destination::Repair(repair));
         *self.repairing.lock() = Some((need.group, receiver));
         let body = wire::body(need.group, |out| put_u64(out, need.at_least));
-        let response =
-            self.transport.call(node, Lane::Bulk, rpc::SNAPSHOT_REQUEST, body, REPAIR_TIMEOUT).await;
+        let response = tokio::select! {
+            biased;
+            response = self.transport.call(node, Lane::Bulk, rpc::SNAPSHOT_REQUEST, body, REPAIR_TIMEOUT) => response,
+            () = self.repair_stalled() => Err(CallError::Lost("the transfer has stopped".into())),
+        };
         *self.repairing.lock() = None;
         match rpc::forwarded(response?, Decoder::u64)? {
             Ok(last_index) => Ok(last_index),
             Err(Declined::Error(error)) => Err(anyhow::anyhow!(error.detail)),
             Err(Declined::NotLeader(_)) => Err(anyhow::anyhow!("the peer has no replica of the group")),
+        }
+    }
+
+    async fn repair_stalled(&self) {
+        let mut before = None;
+        loop {
+            let messages = self.repairing.lock().as_ref().map(|(_, receiver)| receiver.messages());
+            if std::mem::replace(&mut before, messages) == messages {
+                return;
+            }
+            tokio::time::sleep(REPAIR_STALLED_MAX).await;
         }
     }
 

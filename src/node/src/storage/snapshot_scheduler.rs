@@ -3,18 +3,17 @@
 //!
 //! # Disk usage
 //!
-//! Let L be `snapshot-log`. Let S be
-//! `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) = C(g) / 2, clamped
-//! between L and 4 L.
+//! Let L be `snapshot-log`, and S be `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) the
+//! larger of C(g) and L.
 //!
 //! - A group's log is at most L / 4 + T(g) + W(g), where W(g) is what is written while its snapshot is queued
-//!   and being taken. While a follower receives the snapshot, or during a bulk load, it is at most 4 T(g) +
-//!   W(g), or T(g) + W(g) plus the map's growth.
-//! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, a quarter of
-//!   the group's entries) changes.
+//!   and being taken. During a bulk load it is at most 4 L + W(g), or T(g) + W(g) plus the map's growth.
+//! - While a follower catches up from the snapshot, the log grows until only the space for the next snapshot is left.
+//! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, the group's entries) changes.
 //! - The log files take at most max(8 S, 2 x the sum over all groups), plus the current segment, the next one
 //!   and the one being removed. (With more than 8 segments that are half empty, the WAL compacts the old
-//!   ones.) An idle node compacts only until a quarter of its log is live.
+//!   ones.) An idle node compacts only until a quarter of its log is live. Purged segments are kept for reuse, up to the sum of all
+//!   C(g), which never raises the peak.
 //! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
 //!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
 //!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
@@ -31,7 +30,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
 use quorate_common::metrics::Scrape;
-use quorate_group::limits::{SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_REQUEST_INTERVAL};
+use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
 use tokio::time::Instant;
 
@@ -97,13 +96,12 @@ impl Snapshots {
 impl Storage {
     /// Takes snapshots and purges the log, as the snapshot policy requires. Never returns.
     pub async fn take_snapshots(self: Arc<Self>) {
-        let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
             let before = self.map_bytes();
             tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL).await;
             let (groups, filling) =
                 (self.replicas.all(), grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN);
-            let policy = Policy::new(self.config.snapshot_log, interval);
+            let policy = self.snapshot_policy();
             self.forget_closed(&groups);
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
@@ -124,6 +122,56 @@ impl Storage {
         }
     }
 
+    /// Adapts the rates of snapshot transfers and of writers, and gives up the log of a follower when the disk is full. Never
+    /// returns. It is separate from [`Self::take_snapshots`], which may wait for minutes.
+    pub async fn pace_transfers(self: Arc<Self>) {
+        let deps = self.replicas.deps();
+        let (mut measured_at, mut written_before) = (Instant::now(), deps.log.stats().written_bytes);
+        let mut spare_bytes = 0;
+        loop {
+            tokio::time::sleep(PACE_INTERVAL).await;
+            let (now, written) = (Instant::now(), deps.log.stats().written_bytes);
+            deps.snapshot_throttle.adapt(
+                now - measured_at,
+                written - written_before,
+                self.config().snapshot_rate,
+            );
+            (measured_at, written_before) = (now, written);
+            let (policy, room_bytes) = (self.snapshot_policy(), self.log_room_bytes());
+            // The log grows to the size of the snapshots before it is purged again.
+            let spare = (self.snapshots.bytes.lock().values().sum::<u64>()).min(room_bytes / 2);
+            let spare = spare - spare % self.config().log_segment;
+            if std::mem::replace(&mut spare_bytes, spare) != spare {
+                deps.log.set_spare_bytes(spare);
+            }
+            for group in self.replicas.all() {
+                group.pace_catch_ups(room_bytes);
+                let [_, new_bytes] = group.snapshots().log_bytes_and_new();
+                if policy.exceeds_retention(new_bytes, room_bytes)
+                    && group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some()
+                {
+                    tracing::warn!(
+                        group = group.id(),
+                        "the disk has no room for the log that a follower needs; its transfer will start again"
+                    );
+                    group.snapshots().release_pinned_snapshot();
+                }
+            }
+        }
+    }
+
+    fn snapshot_policy(&self) -> Policy {
+        let config = self.config();
+        Policy::new(config.snapshot_log, Duration::from_secs(config.snapshot_interval))
+    }
+
+    /// Returns by how many bytes the log may grow and still leave the disk's reserve and the space for the largest snapshot.
+    fn log_room_bytes(&self) -> u64 {
+        let snapshot_bytes = self.snapshots.bytes.lock().values().copied().max().unwrap_or(0);
+        let free_bytes = self.disk.state().free_bytes.unwrap_or(u64::MAX);
+        free_bytes.saturating_sub(self.disk.resume_bytes).saturating_sub(snapshot_bytes)
+    }
+
     fn map_bytes(&self) -> BTreeMap<GroupId, u64> {
         self.data_groups().map(|group| (group.id(), group.map().read().bytes())).collect()
     }
@@ -133,19 +181,18 @@ impl Storage {
         self.snapshots.taken.lock().retain(|id, _| open.contains(id));
     }
 
-    /// Collects a group's inputs to the snapshot policy. Also stops retaining the log for a slow follower if
-    /// the log has grown too long.
+    /// Collects a group's inputs to the snapshot policy.
     fn group_stats(&self, group: &Group, policy: &Policy, filling: bool) -> GroupStats {
-        let spread = Duration::from_secs(self.config.snapshot_interval)
+        let spread = Duration::from_secs(self.config().snapshot_interval)
             * (group.id() % SNAPSHOT_STAGGER_STEPS)
             / SNAPSHOT_STAGGER_STEPS;
         let now = Instant::now();
         // Stagger the snapshots of groups that were opened at the same time.
         let (opened, map_bytes) = (now.checked_sub(spread).unwrap_or(now), group.map().read().bytes());
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
-        let [log_bytes, new_bytes] = group.snapshots().log_bytes_and_new();
-        let stats = GroupStats {
-            log_bytes,
+        let [_, new_bytes] = group.snapshots().log_bytes_and_new();
+        GroupStats {
+            room_bytes: self.log_room_bytes(),
             new_bytes,
             changes: group.snapshots().changes_since_snapshot(),
             keys: group.snapshots().key_count(),
@@ -156,22 +203,13 @@ impl Storage {
             in_flight: group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some(),
             filling,
             corrupt: self.replicas.deps().snapshots.is_corrupt(group.id()),
-        };
-        if !policy.exceeds_retention(&stats) {
-            return stats;
         }
-        tracing::warn!(
-            group = group.id(),
-            "a follower is receiving its snapshot too slowly; its log is no longer retained"
-        );
-        group.snapshots().release_pinned_snapshot();
-        GroupStats { in_flight: false, ..stats }
     }
 
     async fn take_snapshot(&self, group: &Group) {
         let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
-        let taking = group.snapshots().take(started + SNAPSHOT_INSTALL_TIMEOUT);
+        let taking = group.snapshots().take(started + whole_state_timeout(map_bytes));
         let result = unless_full(taking, || store.full()).await;
         match result {
             Ok(_) => self.snapshots.succeeded(group.id(), started.elapsed(), map_bytes),

@@ -185,8 +185,9 @@ async fn number_of_a_deleted_namespace_is_refused() {
 async fn named_database_keeps_its_keys_and_settings() {
     let cluster = Cluster::single().await;
     let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
-    let script = [("SELECT 3", "+OK"), ("SET a 1", "+OK"), ("CONFIG SET maxmemory-policy noeviction", "+OK")];
-    expect(&mut redis, &script).await;
+    expect(&mut redis, &[("SELECT 3", "+OK"), ("SET a 1", "+OK")]).await;
+    client.patch("/v1/namespaces/3", r#"{"eviction":"none"}"#).await.json(200);
+    expect(&mut redis, &[("CONFIG SET maxmemory-policy allkeys-lru", "+OK")]).await;
     client.patch("/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
     assert_eq!(client.get("/v1/kv/jobs/a").await.status, 200);
     let found = client.get("/v1/namespaces/3").await.json(200);

@@ -113,7 +113,13 @@ async fn config_set_takes_effect() {
     let reply = redis.call("CONFIG GET maxmemory*").await;
     assert_eq!(
         reply,
-        r#"["maxmemory", "10485760", "maxmemory-clients", "536870912", "maxmemory-policy", "allkeys-lru"]"#
+        r#"["maxmemory", "10485760", "maxmemory-clients", "100663296", "maxmemory-policy", "allkeys-lru"]"#
+    );
+    assert_eq!(redis.call("SELECT 5").await, "+OK");
+    assert_eq!(redis.call("CONFIG GET maxmemory*").await, reply, "they apply to every database");
+    assert_eq!(
+        cluster.client(0).get("/v1/cluster/nodes").await.json(200)["nodes"][0]["memory_max_bytes"],
+        10 << 20
     );
     for refused in ["maxmemory x", "appendonly no", "hz 1", "maxmemory-policy random"] {
         assert!(redis.call(&format!("CONFIG SET {refused}")).await.starts_with("-ERR "), "{refused}");

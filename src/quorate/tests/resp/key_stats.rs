@@ -45,3 +45,23 @@ async fn reports_cover_the_reads_and_writes_of_all_nodes() {
     assert_eq!(cluster.client(0).get("/v1/cluster/big-keys?top=101").await.status, 400);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preview_is_not_an_access() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call(&format!("SET text {}", "a".repeat(5_000))).await, "+OK");
+    assert_eq!(redis.call("RPUSH list a b c").await, ":3");
+    let reads = r#"{"operations": [{"op": "get", "key": "text"}, {"op": "get", "key": "list"}]}"#;
+    for _ in 0..20 {
+        let results =
+            cluster.client(0).post("/v1/batch?preview=true", reads).await.json(200)["results"].take();
+        assert!(results[0]["size"] == 5_000 && results[1]["size"] == 3, "{results}");
+        assert!(results[0]["preview_b64"].as_str().unwrap().starts_with("YWFh"), "{results}");
+    }
+    assert!(
+        integer(&mut redis, "OBJECT FREQ text").await <= 1
+            && integer(&mut redis, "OBJECT FREQ list").await <= 1
+    );
+    cluster.stop().await;
+}

@@ -134,8 +134,9 @@ pub(super) const CONFIG: &[Spec] = &[
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
     server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
         "slowlog-log-slower-than, slowlog-max-len and tracking-table-max-keys change on this node until it \
-         restarts. maxmemory, maxmemory-policy and notify-keyspace-events change for the selected database \
-         in the whole cluster. Other settings are read-only.",
+         restarts. maxmemory, maxmemory-policy, maxmemory-clients, maxclients and notify-keyspace-events change \
+         in the whole cluster, and persist. A namespace's own setting overrides them. A memory limit of 0 selects \
+         the one that each node was started with. Other settings are read-only.",
     ),
 ];
 

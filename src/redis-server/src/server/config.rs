@@ -1,15 +1,18 @@
 //! `CONFIG`: settings under their Redis names.
 //!
 //! The slow log settings and the size of the tracking table can be changed at runtime, for this node only.
-//! The memory limit, eviction policy and keyspace events apply to the selected namespace across the cluster.
+//! The limits on memory and connections, the eviction policy and keyspace events change for the whole cluster, and persist.
 //! All other settings are read-only and come from startup options.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_cluster::{SettingChanges, TinyMemory};
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::Value;
+use quorate_common::config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENTS, MEMORY_MAX};
+use quorate_common::error::ErrorKind;
 use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 
@@ -23,7 +26,7 @@ const HELP: &[&str] = &[
     "    Return the settings that match the patterns.",
     "SET <name> <value> [<name> <value> ...]",
     "    Changes slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
-    "    Changes maxmemory, maxmemory-policy and notify-keyspace-events of the selected database, in the whole cluster.",
+    "    Changes maxmemory, maxmemory-policy, maxmemory-clients, maxclients and notify-keyspace-events in the whole cluster.",
     "RESETSTAT",
     "    Reset the statistics of INFO. The counters of /metrics are not affected.",
 ];
@@ -32,9 +35,9 @@ const DATABASES: &str = "databases";
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_MAX_LEN: &str = "slowlog-max-len";
 const MAX_BYTES: &str = "maxmemory";
-const POLICY: &str = "maxmemory-policy";
+const CLIENTS_MAX: &str = "maxclients";
+const CLIENT_BYTES_MAX: &str = "maxmemory-clients";
 const TRACKED_MAX: &str = "tracking-table-max-keys";
-const EVENTS: &str = "notify-keyspace-events";
 
 pub(super) async fn run(call: &Call<'_>) -> Value {
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
@@ -75,9 +78,9 @@ fn table(call: &Call<'_>) -> SettingTable {
         (DATABASES, call.context.databases.to_string()),
         ("latency-tracking", text("no")),
         ("lazyfree-lazy-user-flush", text("no")),
-        ("maxclients", config.resp_connections.to_string()),
+        (CLIENTS_MAX, call.node.config().resp_connections.to_string()),
         (MAX_BYTES, maxmemory(call).to_string()),
-        ("maxmemory-clients", call.shared.starting.client_memory().limit().to_string()),
+        (CLIENT_BYTES_MAX, call.shared.starting.client_memory().limit().to_string()),
         (POLICY, text(maxmemory_policy(call))),
         (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
@@ -108,7 +111,7 @@ fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
 /// Returns the memory quota of the connection's namespace, or this node's memory limit if it has none.
 pub(super) fn maxmemory(call: &Call<'_>) -> u64 {
     let own = call.node.namespaces().settings_of(call.session.namespace).memory_max_bytes;
-    own.unwrap_or(call.shared.config.memory_max)
+    own.unwrap_or(call.node.config().memory_max)
 }
 
 /// Returns Redis's name for the eviction policy of the connection's namespace.
@@ -122,35 +125,27 @@ enum SettingChange {
     SlowerThan(Option<Duration>),
     SlowlogMaxLen(usize),
     TrackedMax(usize),
-    MaxBytes(Option<u64>),
-    Policy(EvictionPolicy),
-    Events(KeyspaceEventFlags),
-}
-
-impl SettingChange {
-    fn is_cluster_wide(&self) -> bool {
-        matches!(self, Self::MaxBytes(_) | Self::Policy(_) | Self::Events(_))
-    }
+    /// A setting of the cluster under its own name, and its new value.
+    Cluster(&'static str, Option<String>),
 }
 
 /// Applies all changes, or none if one is invalid.
 async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
     let changes = parse_changes(&table(call), pairs)?;
-    if changes.iter().any(SettingChange::is_cluster_wide) {
-        let namespace = call.session.namespace.to_string();
-        let changed = call.node.namespaces().change(&namespace, |settings| {
-            for change in &changes {
-                match change {
-                    SettingChange::MaxBytes(max) => settings.memory_max_bytes = *max,
-                    SettingChange::Policy(eviction) => settings.eviction = Some(*eviction),
-                    SettingChange::Events(letters) => settings.key_events = Some(letters.clone()),
-                    SettingChange::SlowerThan(_)
-                    | SettingChange::SlowlogMaxLen(_)
-                    | SettingChange::TrackedMax(_) => {}
-                }
+    let mut cluster_wide = SettingChanges::new();
+    for change in &changes {
+        if let SettingChange::Cluster(name, value) = change {
+            cluster_wide.insert((*name).to_owned(), value.clone());
+        }
+    }
+    if !cluster_wide.is_empty() {
+        let changed = call.node.settings().change(&cluster_wide, TinyMemory::Accepted).await;
+        changed.map_err(|error| match error.kind {
+            ErrorKind::InvalidValue | ErrorKind::Conflict => {
+                Value::err(format_args!("CONFIG SET failed - {}", error.detail))
             }
-        });
-        changed.await?;
+            _ => error.into(),
+        })?;
     }
     let slow = call.node.slow_log();
     for change in changes {
@@ -158,7 +153,7 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
             SettingChange::SlowerThan(from) => slow.set_threshold(from),
             SettingChange::SlowlogMaxLen(max_len) => slow.set_max_len(max_len),
             SettingChange::TrackedMax(keys_max) => call.shared.tracker.set_keys_max(keys_max),
-            SettingChange::MaxBytes(_) | SettingChange::Policy(_) | SettingChange::Events(_) => {}
+            SettingChange::Cluster(..) => {}
         }
     }
     Ok(())
@@ -177,19 +172,30 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
         };
         let in_range = |min, max| parse_in_range(name, value, min, max);
         let text = String::from_utf8_lossy(value);
+        // There is always a limit, so 0 selects the one that each node was started with.
+        let memory = || match parse_memory(value) {
+            Some(bytes) => Ok((bytes > 0).then(|| bytes.to_string())),
+            None => Err(set_error(name, "argument must be a memory value")),
+        };
         changes.push(match *name {
             SLOWER_THAN => SettingChange::SlowerThan(
                 u64::try_from(in_range(-1, i64::MAX)?).ok().map(Duration::from_micros),
             ),
             SLOWLOG_MAX_LEN => SettingChange::SlowlogMaxLen(in_range(0, SLOW_KEPT_MAX as i64)? as usize),
             TRACKED_MAX => SettingChange::TrackedMax(in_range(1, TRACKED_KEYS_CEILING as i64)? as usize),
-            MAX_BYTES => {
-                let max =
-                    parse_memory(value).ok_or_else(|| set_error(name, "argument must be a memory value"))?;
-                SettingChange::MaxBytes(Some(max).filter(|max| *max > 0))
+            MAX_BYTES => SettingChange::Cluster(MEMORY_MAX, memory()?),
+            CLIENT_BYTES_MAX => SettingChange::Cluster("client-memory-max", memory()?),
+            CLIENTS_MAX => {
+                SettingChange::Cluster("resp-connections", Some(in_range(1, u32::MAX.into())?.to_string()))
             }
-            POLICY => SettingChange::Policy(text.parse().map_err(|_| set_error(name, NO_POLICY))?),
-            EVENTS => SettingChange::Events(text.parse().map_err(|error| set_error(name, error))?),
+            POLICY => {
+                text.parse::<EvictionPolicy>().map_err(|_| set_error(name, NO_POLICY))?;
+                SettingChange::Cluster(POLICY, Some(text.into_owned()))
+            }
+            EVENTS => {
+                text.parse::<KeyspaceEventFlags>().map_err(|error| set_error(name, error))?;
+                SettingChange::Cluster(EVENTS, Some(text.into_owned()))
+            }
             _ if is_keyword(value, current) => continue,
             _ => return Err(set_error(name, immutable_reason(name))),
         });
@@ -237,8 +243,6 @@ fn immutable_reason(name: &str) -> &'static str {
         "bind" | "port" => {
             "can't set immutable config: --resp and --resp-cluster set it when the node starts"
         }
-        "maxclients" => "can't set immutable config: --resp-connections sets it when the node starts",
-        "maxmemory-clients" => "can't set immutable config: --client-memory-max sets it when the node starts",
         "proto-max-bulk-len" => "can't set immutable config: --value-max sets it when the node starts",
         _ => "can't set immutable config",
     }
@@ -279,13 +283,13 @@ mod tests {
         let expected = vec![
             SettingChange::SlowerThan(Some(Duration::ZERO)),
             SettingChange::SlowlogMaxLen(7),
-            SettingChange::MaxBytes(Some(2048)),
-            SettingChange::Policy(EvictionPolicy::Lru),
-            SettingChange::Events("xKE".parse().unwrap()),
+            SettingChange::Cluster(MEMORY_MAX, Some("2048".into())),
+            SettingChange::Cluster(POLICY, Some("allkeys-lru".into())),
+            SettingChange::Cluster(EVENTS, Some("KEx".into())),
         ];
         assert_eq!(read(good), Ok(expected));
         assert_eq!(read("slowlog-log-slower-than -1"), Ok(vec![SettingChange::SlowerThan(None)]));
-        assert_eq!(read("maxmemory 0"), Ok(vec![SettingChange::MaxBytes(None)]));
+        assert_eq!(read("maxmemory 0"), Ok(vec![SettingChange::Cluster(MEMORY_MAX, None)]));
         for invalid in [
             "appendonly no",
             "maxmemory -1",

@@ -131,7 +131,7 @@ fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("tracking_clients", tracking),
         line("pubsub_clients", clients.iter().filter(|client| client.is_subscriber()).count()),
         line("watching_clients", clients.iter().filter(|client| client.is_watching.load(Relaxed)).count()),
-        line("maxclients", call.shared.config.resp_connections),
+        line("maxclients", call.node.config().resp_connections),
     ]
 }
 

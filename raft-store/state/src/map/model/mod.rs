@@ -261,6 +261,7 @@ impl Model {
             Command::AcquireLock(_) | Command::ReleaseLock(_) | Command::Fill(_) => {
                 unreachable!("the model has no locks or fill leases, and is never given this command")
             }
+            Command::Verify(_) => Ok(Reply::Done),
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)

@@ -1,8 +1,7 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use quorate_common::api_types::{
-    BackupState, BackupStatus, GroupSummary, HealthView, LinkView, NodeSpec, ReplicaView,
-};
+use quorate_common::api_types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec, ReplicaView};
+use quorate_common::health::HealthView;
 
 use super::*;
 
@@ -23,8 +22,14 @@ fn node(id: u64) -> NodeView {
 }
 
 fn group(id: u32) -> GroupView {
-    let replica =
-        |node| ReplicaView { node, matched: Some(90), lag: 10, healthy: true, acked_ms_ago: Some(1) };
+    let replica = |node| ReplicaView {
+        node,
+        matched: Some(90),
+        lag: 10,
+        healthy: true,
+        caught_up: true,
+        ..ReplicaView::default()
+    };
     let slots = if id == 0 { 0 } else { u32::from(SLOTS) };
     let summary = GroupSummary {
         id,
@@ -33,10 +38,12 @@ fn group(id: u32) -> GroupView {
         voters: vec![1, 2, 3],
         learners: Vec::new(),
         slots,
+        health: None,
     };
     GroupView {
         summary,
         seen_by: 1,
+        joint: Vec::new(),
         log_first: None,
         log_last: Some(100),
         committed: Some(100),
@@ -51,26 +58,23 @@ fn group(id: u32) -> GroupView {
     }
 }
 
-fn healthy() -> (ClusterView, Vec<GroupView>) {
-    let groups = vec![group(0), group(1)];
-    let cluster = ClusterView {
-        cluster_id: "c".into(),
-        epoch: 1,
-        replication_factor: 3,
-        nodes: (1..=3).map(node).collect(),
-        groups: groups.iter().map(|group| group.summary.clone()).collect(),
-        slots: Vec::new(),
-        health: HealthView { nodes_up: 3, groups_ok: 2, slots_served: u32::from(SLOTS) },
-        backups: None,
-    };
-    (cluster, groups)
+/// Returns the findings after `spoil` has modified a healthy cluster, whose health is then judged as a server would.
+fn findings_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> Vec<Finding> {
+    let mut groups = vec![group(0), group(1)];
+    let mut cluster =
+        ClusterView { replication_factor: 3, nodes: (1..=3).map(node).collect(), ..ClusterView::default() };
+    spoil(&mut cluster, &mut groups);
+    for view in &groups {
+        let health = Some(GroupHealth::of(view, cluster.replication_factor));
+        cluster.groups.push(GroupSummary { health, ..view.summary.clone() });
+    }
+    cluster.health = HealthView::of(&cluster);
+    examine(&cluster, &groups, false)
 }
 
-/// Returns the check name and detail of each problem found after `spoil` has modified the healthy cluster.
+/// Returns the check name and detail of each problem.
 fn problems_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> Vec<(&'static str, String)> {
-    let (mut cluster, mut groups) = healthy();
-    spoil(&mut cluster, &mut groups);
-    let findings = examine(&cluster, &groups).into_iter().filter(|finding| !finding.ok);
+    let findings = findings_after(spoil).into_iter().filter(|finding| !finding.ok);
     findings
         .map(|finding| {
             assert!(!finding.hint.is_empty(), "{finding:?} does not say what to do");
@@ -86,8 +90,7 @@ fn assert_only(found: &[(&'static str, String)], check: &str, detail: &str) {
 
 #[test]
 fn healthy_cluster_passes_every_check() {
-    let (cluster, groups) = healthy();
-    let findings = examine(&cluster, &groups);
+    let findings = findings_after(|_, _| {});
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
     assert_eq!(findings.len(), 13);
 }
@@ -104,9 +107,15 @@ fn failing_or_overdue_backup_is_a_problem() {
 fn each_problem_is_detected() {
     assert_only(&problems_after(|c, _| c.nodes[1].state = "down".into()), "nodes", "node 2 ");
     assert_only(&problems_after(|_, g| g[1].summary.leader = None), "leaders", "group 1 ");
-    assert_only(&problems_after(|c, _| c.health.slots_served = 5), "leaders", "5 of 16384");
-    assert_only(&problems_after(|_, g| g[0].replicas[2].healthy = false), "quorum", "group 0: 2 of 3");
-    assert_only(&problems_after(|_, g| g[1].replicas[2].lag = LAG_MAX + 1), "lag", "node 3 is 10001 entries");
+    assert_only(&problems_after(|_, g| g[1].summary.slots = 5), "leaders", "5 of 16384");
+    assert_only(&problems_after(|_, g| g[0].replicas[2].caught_up = false), "quorum", "group 0: 2 of 3");
+    assert_only(&problems_after(|_, g| g[1].summary.voters.truncate(2)), "quorum", "group 1: 2 of 3");
+    let mismatch = Mismatch { group: 1, index: 9, nodes: vec![2], slot_count: 1, slots: vec![77] };
+    assert_only(
+        &problems_after(|c, _| c.consistency.mismatches.push(mismatch)),
+        "verify",
+        "node 2: keys differ in slot 77",
+    );
     assert_only(&problems_after(|c, _| c.nodes[0].disk_full = Some("7 bytes".into())), "disk", "7 bytes");
     assert_only(&problems_after(|c, _| c.nodes[0].disk_free_bytes = Some((5 << 30) - 1)), "disk", "node 1 ");
     assert_only(&problems_after(|c, _| c.nodes[2].memory_bytes = Some(81)), "memory", "node 3 ");
@@ -183,7 +192,8 @@ fn memory_above_plan_is_reported() {
 
 #[test]
 fn single_voter_group_is_not_a_problem() {
-    let found = problems_after(|_, g| {
+    let found = problems_after(|c, g| {
+        c.replication_factor = 1;
         g[1].summary.voters = vec![1];
         g[1].replicas.truncate(1);
     });
@@ -192,7 +202,29 @@ fn single_voter_group_is_not_a_problem() {
 
 #[test]
 fn quorum_check_is_omitted_without_leader() {
-    let (cluster, mut groups) = healthy();
-    groups[1].summary.leader = None;
-    assert!(examine(&cluster, &groups).iter().all(|finding| finding.check != "quorum"));
+    assert!(
+        findings_after(|_, g| g[1].summary.leader = None).iter().all(|finding| finding.check != "quorum")
+    );
+}
+
+#[test]
+fn hints_never_need_a_missing_quorum_or_cost_one() {
+    let hint = |down: usize, check: &str| {
+        let findings = findings_after(|c, groups| {
+            c.nodes[0].version = "0.2.0".into();
+            c.nodes[0].memory_bytes = Some(99);
+            for at in 3 - down..3 {
+                c.nodes[at].state = "down".into();
+                groups.iter_mut().for_each(|group| group.replicas[at].caught_up = false);
+            }
+        });
+        findings.into_iter().find(|finding| finding.check == check).unwrap().hint
+    };
+    assert!(hint(1, "nodes").contains("quorate node remove 3") && !hint(2, "nodes").contains("node remove"));
+    assert!(hint(0, "versions").starts_with("finish") && hint(1, "versions").contains("ok-to-stop 1"));
+    assert!(
+        hint(1, "memory").starts_with("let any key")
+            && hint(2, "memory").starts_with("first restore the quorum")
+    );
+    assert_eq!(hint(1, "quorum"), "do not stop nodes 1,2; start or replace node 3");
 }

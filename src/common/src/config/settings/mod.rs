@@ -267,7 +267,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "snapshot-log",
         value: "SIZE",
         default: Some("64MiB"),
-        help: "Log growth after which a group takes a snapshot",
+        help: "Log growth after which a group takes a snapshot; a larger group waits until its log is as large as its \
+             snapshot",
         apply: |s, t| assign(&mut s.node.snapshot_log, size(t)),
     },
     Setting {
@@ -280,9 +281,17 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "snapshot-rate",
         value: "SIZE",
-        default: Some("16MiB"),
-        help: "Maximum snapshot bytes sent to other nodes per second",
+        default: Some("1GiB"),
+        help: "Maximum snapshot bytes sent to other nodes per second; below it, a transfer slows down when client \
+             latency suffers",
         apply: |s, t| assign(&mut s.node.snapshot_rate, size(t)),
+    },
+    Setting {
+        name: "verify-interval",
+        value: "TIME",
+        default: Some("1d"),
+        help: "Time between two consistency checks, which compare the replicas of every group; 0: disabled",
+        apply: |s, t| assign(&mut s.node.verify_interval, duration_ms(t)),
     },
     Setting {
         name: "heartbeat",

@@ -1,19 +1,19 @@
 //! OpenAPI operations for `/v1/cluster`, its nodes, and `/v1/operations`.
 
 use quorate_common::api_types::{
-    ClusterView, HistoryView, KeyReport, NodeView, Operation, RebalanceSettings, RebalanceView,
+    ClusterView, HistoryView, KeyReport, NodeView, Operation, RebalanceSettings, RebalanceView, SettingsView,
 };
 use quorate_common::error::ErrorKind::{
     Conflict, InvalidValue, OperationRunning, UnknownNode, UnknownOperation, WouldLoseQuorum,
 };
 use serde_json::{Value, json};
 
-use crate::handlers::cluster::{AddNodeBody, DrainBody, InitBody, InitResponse, Nodes};
+use crate::handlers::cluster::{AddNodeBody, DrainBody, Events, InitBody, InitResponse, Nodes};
 use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
 use crate::openapi::operation_builder::OperationSpec;
-use crate::openapi::parameters::{REPLICATION_FACTOR, TIMEOUT, TOP, WAIT};
+use crate::openapi::parameters::{HISTORY_NODE, REPLICATION_FACTOR, TIMEOUT, TOP, WAIT};
 use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
 
 const TAG: &str = "cluster";
@@ -26,7 +26,9 @@ pub(super) fn add(document: &mut Document) {
     let history = document.schema::<HistoryView>();
     let past = admin(TAG, "showHistory", "Show the metrics of the last hour")
         .description("Nodes copy each other's history, so it includes nodes that are down now.")
-        .json_response(200, "The metrics per period", &[], history);
+        .params(&[&HISTORY_NODE])
+        .json_response(200, "The metrics per period", &[], history)
+        .errors(&[UnknownNode]);
     document.add("get", "/v1/cluster/history", past);
     let report = document.schema::<KeyReport>();
     let hot = admin(TAG, "showHotKeys", "List the keys with the most recent reads and writes")
@@ -38,6 +40,19 @@ pub(super) fn add(document: &mut Document) {
         .params(&[&TOP])
         .json_response(200, "The biggest keys of all namespaces", &[], report);
     document.add("get", "/v1/cluster/big-keys", big);
+    let events = document.schema::<Events>();
+    let recent = admin(
+        TAG,
+        "listEvents",
+        "List recent elections, membership changes, repairs and changes of settings",
+    )
+    .json_response(200, "The events, newest first", &[], events);
+    document.add("get", "/v1/cluster/events", recent);
+    let verify = admin(TAG, "verifyCluster", "Compare the replicas of every group")
+        .description("When the operation is done, `consistency` in `GET /v1/cluster` has the result.");
+    let verify = long_running(document, verify);
+    document.add("post", "/v1/cluster/verify", verify);
+    settings(document);
     init(document);
     rebalancing(document);
     nodes(document);
@@ -57,6 +72,27 @@ pub(super) fn long_running(document: &mut Document, spec: OperationSpec) -> Oper
         .json_response(200, "The operation finished within `wait`", &[&LOCATION], operation)
         .link(202, "showOperation", json!({ "id": "$response.body#/id" }))
         .errors(&[Conflict, WouldLoseQuorum, OperationRunning])
+}
+
+fn settings(document: &mut Document) {
+    let view = document.schema::<SettingsView>();
+    let show = admin(TAG, "showSettings", "Show the settings of all nodes, and their sources").json_response(
+        200,
+        "The settings",
+        &[],
+        view,
+    );
+    let changes = json!({ "type": "object", "additionalProperties": { "type": ["string", "null"] } });
+    let change = admin(TAG, "changeSettings", "Change settings in the whole cluster, without a restart")
+        .description(
+            "Values are written as for the flags. `null` selects the value that each node was started with.",
+        )
+        .json_body(changes.clone(), json!({ "snapshot-rate": "200MiB" }))
+        .json_response(200, "The changes that were made", &[], changes)
+        .errors(BODY_ERRORS)
+        .errors(&[InvalidValue, Conflict, OperationRunning]);
+    document.add("get", "/v1/cluster/config", show);
+    document.add("patch", "/v1/cluster/config", change);
 }
 
 fn init(document: &mut Document) {

@@ -11,7 +11,7 @@ use crate::openapi::headers::{CONSISTENCY as CONSISTENT, GROUP, STALENESS, TIME}
 use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{
     AFTER, CONSISTENCY, CURSOR, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX,
-    PROGRESS, STREAM_DURATION, TIMEOUT, VALUES,
+    PREVIEW, PROGRESS, STREAM_DURATION, TIMEOUT, VALUES,
 };
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
@@ -83,7 +83,7 @@ fn batch() -> OperationSpec {
             "At most 1,000 operations. Each has its own status, and a failure does not affect the others. \
              With `values=false`, reads return empty values.",
         )
-        .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS, &VALUES])
+        .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW])
         .json_body(reference("BatchBody"), batch_example())
         .json_response(200, "One result for each operation", &[], schema)
         .errors(COMMON_ERRORS)

@@ -80,6 +80,8 @@ fn result() -> Value {
             "time_ms": count("Group time of the result, in milliseconds"),
             "consistency": { "enum": ["linearizable", "lease", "local"] },
             "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
+            "size": count("In a preview: the bytes of a string, or the elements of a collection"),
+            "preview_b64": super::base64("In a preview: the first bytes of a string"),
         }),
         &[],
     );

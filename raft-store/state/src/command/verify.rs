@@ -1,0 +1,23 @@
+//! `verify`: marks the log entry after which every replica hashes its state.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CommandKind, Rejection, Reply};
+use crate::map::TtlMap;
+
+/// Start a consistency check. The map does not change; its owner freezes it after the entry. The reply is [`Reply::Done`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verify {
+    /// The random id under which replicas report their digests.
+    pub id: u64,
+}
+
+impl CommandKind for Verify {
+    const TAG: u8 = 40;
+    const NAME: &str = "verify";
+    const KEYED: bool = false;
+
+    fn apply(&self, _map: &mut TtlMap) -> Result<Reply, Rejection> {
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,198 @@
+//! Shows and changes the settings of the whole cluster while it runs (`docs/decisions/online-settings.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_common::api_types::{SettingView, SettingsView};
+use quorate_common::config::online::{
+    self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges,
+};
+use quorate_common::config::settings::Setting;
+use quorate_common::error::{Error, Result};
+use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_node::Node;
+use quorate_node::errors::{conflict, invalid_value};
+use quorate_node::limits::METADATA_APPLY_TIMEOUT;
+use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::metadata::ClusterMetadata;
+
+use crate::admin::AdminClient;
+use crate::admin_requests::{AdminRequest, Resources};
+use crate::limits::{VIEW_TIMEOUT, client_memory_max};
+
+/// New values by the names of their settings. `None` returns a setting to the value that each node was started with.
+pub type SettingChanges = BTreeMap<String, Option<String>>;
+
+/// Whether a memory limit below the minimum of the flag is accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TinyMemory {
+    /// It is probably a size without its unit.
+    Refused,
+    /// As in Redis, where tools set `maxmemory 1` to make the server full.
+    Accepted,
+}
+
+/// One validated change.
+enum Change {
+    Node(&'static str, Option<String>),
+    Eviction(EvictionPolicy),
+    Events(Option<KeyspaceEventFlags>),
+}
+
+/// The settings of the cluster.
+pub struct Settings {
+    node: Node,
+    admin: Arc<AdminClient>,
+    /// The values that are in effect on this node.
+    applied: Mutex<Overrides>,
+}
+
+impl Settings {
+    pub(crate) fn new(node: Node, admin: Arc<AdminClient>) -> Self {
+        Self { node, admin, applied: Mutex::default() }
+    }
+
+    /// Puts the settings of the cluster into effect on this node.
+    pub(crate) fn apply(&self, overrides: &Overrides) {
+        let mut applied = self.applied.lock();
+        if *applied == *overrides {
+            return;
+        }
+        let before = self.node.config();
+        self.node.storage().configure(overrides);
+        let config = self.node.config();
+        self.node.client_memory().set_limit(client_memory_max(&config));
+        // Otherwise a threshold that `CONFIG SET` has chosen for this node stays.
+        if config.slow_log != before.slow_log {
+            self.node
+                .slow_log()
+                .set_threshold((config.slow_log > 0).then(|| Duration::from_millis(config.slow_log)));
+        }
+        tracing::info!(settings = ?overrides, "applied the settings of the cluster");
+        applied.clone_from(overrides);
+    }
+
+    pub(crate) fn own_views(&self) -> Vec<SettingView> {
+        let applied = self.applied.lock();
+        online::describe(&self.node.config(), &applied)
+    }
+
+    /// Returns the value of every setting on every node, and its source.
+    pub async fn show(&self) -> Result<SettingsView> {
+        let metadata = self.node.requests().router.require_metadata().map_err(Error::without_outcome)?;
+        let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
+        let reports = self
+            .admin
+            .call_nodes::<Vec<SettingView>>(nodes.clone(), &AdminRequest::Settings, VIEW_TIMEOUT)
+            .await;
+        let (reached, unreachable): (Vec<NodeId>, _) =
+            nodes.into_iter().partition(|node| reports.contains_key(node));
+        let mut settings: Vec<SettingView> = Vec::new();
+        for view in reports.into_values().flatten() {
+            let is_same = |known: &&mut SettingView| {
+                (&known.name, &known.value, &known.source) == (&view.name, &view.value, &view.source)
+            };
+            if let Some(known) = settings.iter_mut().find(is_same) {
+                known.nodes.extend(view.nodes);
+            } else {
+                let after = settings.iter().rposition(|known| known.name == view.name);
+                settings.insert(after.map_or(settings.len(), |at| at + 1), view);
+            }
+        }
+        let (eviction, events) =
+            (metadata.eviction_of(DEFAULT_NAMESPACE), metadata.key_events_of(DEFAULT_NAMESPACE));
+        for (name, value, is_default) in [
+            (EVICTION_POLICY, eviction.redis_name().to_owned(), eviction == EvictionPolicy::INITIAL),
+            (KEYSPACE_EVENTS, events.to_string(), events == KeyspaceEventFlags::default()),
+        ] {
+            let source = if is_default { "default" } else { "cluster" }.to_owned();
+            settings.push(SettingView {
+                name: name.to_owned(),
+                value: Some(value),
+                source,
+                online: true,
+                nodes: reached.clone(),
+            });
+        }
+        Ok(SettingsView { settings, unreachable })
+    }
+
+    /// Makes all changes atomically, and returns once they are in effect on this node.
+    ///
+    /// # Errors
+    /// Changes nothing if a setting needs a restart, a value is invalid, or a running node cannot honour it.
+    pub async fn change(&self, changes: &SettingChanges, tiny_memory: TinyMemory) -> Result<()> {
+        let store = self.node.metadata_store();
+        let nodes = store
+            .read_for_update()
+            .await?
+            .nodes
+            .into_keys()
+            .filter(|&node| self.node.storage().is_alive(node));
+        let resources = self.admin.call_nodes(nodes.collect(), &AdminRequest::Resources, VIEW_TIMEOUT).await;
+        let mut validated = Vec::new();
+        for (name, text) in changes {
+            validated.push(validate(name, text.as_deref(), tiny_memory, &resources)?);
+        }
+        let changes_anything = |metadata: &mut ClusterMetadata| {
+            let before = metadata.clone();
+            validated.iter().for_each(|change| change.apply(metadata));
+            *metadata != before
+        };
+        store.update(|metadata| Ok(MetadataChange::write_if(changes_anything(metadata), ()))).await?;
+        let is_applied = |local: &Option<Arc<ClusterMetadata>>| {
+            local.as_ref().is_some_and(|local| !changes_anything(&mut ClusterMetadata::clone(local)))
+        };
+        // A timeout is harmless: the local replica lags, or the settings have already changed again.
+        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, store.subscribe().wait_for(is_applied)).await;
+        Ok(())
+    }
+}
+
+fn validate(
+    name: &str,
+    text: Option<&str>,
+    tiny_memory: TinyMemory,
+    nodes: &BTreeMap<NodeId, Resources>,
+) -> Result<Change> {
+    let invalid = |error: &dyn std::fmt::Display| {
+        invalid_value(format!("{name} {:?}: {error}", text.unwrap_or_default()))
+    };
+    match name {
+        EVICTION_POLICY => {
+            let policy = text.map_or(Ok(EvictionPolicy::INITIAL), str::parse);
+            return policy.map(Change::Eviction).map_err(|error| invalid(&error));
+        }
+        KEYSPACE_EVENTS => {
+            return text.map(str::parse).transpose().map(Change::Events).map_err(|error| invalid(&error));
+        }
+        _ => {}
+    }
+    let setting = Setting::online(name).map_err(invalid_value)?;
+    let Some(text) = text else { return Ok(Change::Node(setting.name, None)) };
+    let (config, text) = setting.parse_online(text).map_err(invalid_value)?;
+    if setting.name != MEMORY_MAX || tiny_memory == TinyMemory::Refused {
+        check_ranges(&config).map_err(invalid_value)?;
+    }
+    for (&node, resources) in nodes {
+        resources.capacity.check(node, setting.name, &config).map_err(conflict)?;
+    }
+    Ok(Change::Node(setting.name, Some(text)))
+}
+
+impl Change {
+    fn apply(&self, metadata: &mut ClusterMetadata) {
+        // The other namespaces inherit these settings unless they have their own.
+        let inherited = metadata.settings.entry(DEFAULT_NAMESPACE).or_default();
+        match self {
+            Self::Node(name, Some(text)) => drop(metadata.config.insert((*name).to_owned(), text.clone())),
+            Self::Node(name, None) => drop(metadata.config.remove(*name)),
+            Self::Eviction(policy) => inherited.eviction = Some(*policy),
+            Self::Events(flags) => inherited.key_events.clone_from(flags),
+        }
+    }
+}
