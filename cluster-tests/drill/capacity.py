@@ -55,7 +55,7 @@ def memory_filled(cluster, prometheus):
         return used and used[0][1] > FILLED
     until("the memory is filled", fill_more)
     yield Fault("large values without a time to live")
-    cluster.wait_for_output(["node 1 uses", "raise --memory-max"], "doctor")
+    cluster.wait_for_output(["node 1 uses", "quorate config set memory-max"], "doctor")
     client.send([encode("PEXPIRE", key, 1) for key in keys])
     client.close()
     yield {"QuorateMemoryHigh": "`doctor` shows memory usage per node; keys given a time to live"}

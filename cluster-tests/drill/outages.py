@@ -19,7 +19,7 @@ WATCHED = 3
 STOPPED, RUNNING = 0.11, 1
 
 
-@drill("QuorateNodeDown", "QuorateQuorumAtRisk", "QuorateReplicationSlow")
+@drill("QuorateNodeDown", "QuorateQuorumAtRisk", "QuorateGroupDegraded", "QuorateReplicationSlow")
 def one_node_down(cluster, prometheus):
     """One of three is killed and started again."""
     lost = cluster.node(2)
@@ -28,12 +28,13 @@ def one_node_down(cluster, prometheus):
         "QuorateNodeDown": {"instance": lost.instance}, "QuorateReplicationSlow": {"peer": str(lost.number)}})
     cluster.wait_for_output([f"{lost.number}     {lost.instance}  -     down"], "status")
     cluster.wait_for_output([f"node {lost.number} ({lost.instance}) does not respond"], "doctor")
-    cluster.wait_for_output(["2 of 3 voters are healthy; one more failure stops the group", f"restart nodes [{lost.number}]"], "doctor")
+    cluster.wait_for_output(["2 of 3 voters caught up; one more failure stops writes", f"start or replace node {lost.number}"], "doctor")
     lost.start()
     cluster.await_ready()
     yield {
         "QuorateNodeDown": "`status` says `down`; started",
         "QuorateQuorumAtRisk": "`doctor` names group and voter; started",
+        "QuorateGroupDegraded": "the same",
         "QuorateReplicationSlow": "the `peer` of the alert is down; started",
     }
     until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)

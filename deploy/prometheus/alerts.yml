@@ -77,22 +77,33 @@ groups:
         # A leader without a quorum reports itself as leader until it learns of a new one, but cannot serve requests.
         expr: |
           max by (group) (quorate_group_leads) == 0
-          or max by (group) (quorate_group_voters_healthy - floor(quorate_group_voters / 2)) <= 0
+          or min by (group) (quorate_group_health) == 2
         for: 30s
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} has no leader: its keys can be neither read nor written"
           runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
       - alert: QuorateQuorumAtRisk
-        # Single-voter groups are intentionally not redundant.
-        expr: |
-          max by (group) (quorate_group_voters_healthy - floor(quorate_group_voters / 2)) == 1
-          and max by (group) (quorate_group_voters) > 1
+        # A group that is meant to have one or two voters is not degraded.
+        expr: max by (group) (quorate_group_voters_essential and quorate_group_health == 1) > 0
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} stops when it loses one more voter"
           runbook_url: docs/operations/runbook.md#quoratequorumatrisk
+      - alert: QuorateGroupDegraded
+        expr: min by (group) (quorate_group_health) == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Group {{ $labels.group }} has been degraded for 15 minutes"
+          runbook_url: docs/operations/runbook.md#quorategroupdegraded
+      - alert: QuorateGroupInconsistent
+        expr: max(quorate_groups_inconsistent) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "The replicas of {{ $value }} groups have different states"
+          runbook_url: docs/operations/runbook.md#quorategroupinconsistent
       - alert: QuorateLeaderFlapping
         # Every election has a new term.
         expr: max by (group) (max_over_time(quorate_group_term[10m]) - min_over_time(quorate_group_term[10m])) > 4
@@ -153,7 +164,7 @@ groups:
           or
           (quorate_group_snapshot_age_seconds > 3600
             and quorate_group_snapshot_changes_behind > 1e6
-            and quorate_group_snapshot_changes_behind > quorate_group_keys / 2)
+            and quorate_group_snapshot_changes_behind > quorate_group_keys * 2)
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -209,19 +209,13 @@ tests:
     input_series:
       - series: 'quorate_group_leads{instance="a:7070",group="3"}'
         values: '1x44'
-      - series: 'quorate_group_voters{instance="a:7070",group="3"}'
-        values: '3x44'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="3"}'
-        values: '3x4 1x40'
+      - series: 'quorate_group_health{instance="a:7070",group="3"}'
+        values: '0x4 2x40'
       # Group 4: a majority has elected another.
-      - series: 'quorate_group_voters{instance="a:7070",group="4"}'
-        values: '3x44'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="4"}'
-        values: '1x44'
-      - series: 'quorate_group_voters{instance="b:7070",group="4"}'
-        values: '3x44'
-      - series: 'quorate_group_voters_healthy{instance="b:7070",group="4"}'
+      - series: 'quorate_group_health{instance="a:7070",group="4"}'
         values: '2x44'
+      - series: 'quorate_group_health{instance="b:7070",group="4"}'
+        values: '1x44'
       - series: 'quorate_group_leads{instance="a:7070",group="1"}'
         values: '1x4 0x40'
       - series: 'quorate_group_leads{instance="b:7070",group="1"}'
@@ -246,33 +240,33 @@ tests:
               summary: "Group 3 has no leader: its keys can be neither read nor written"
               runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
 
-  - name: two of three or three of five healthy voters fire; one of one and one of three do not
+  - name: a degraded group is at risk if it has an essential voter
     interval: 15s
     input_series:
-      - series: 'quorate_group_voters{instance="a:7070",group="6"}'
-        values: '3x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="6"}'
+      - series: 'quorate_group_health{instance="a:7070",group="1"}'
         values: '1x20'
-      - series: 'quorate_group_voters{instance="a:7070",group="1"}'
-        values: '3x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="1"}'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="1"}'
         values: '2x20'
-      - series: 'quorate_group_voters{instance="a:7070",group="2"}'
-        values: '3x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="2"}'
-        values: '3x20'
-      - series: 'quorate_group_voters{instance="a:7070",group="3"}'
-        values: '5x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="3"}'
-        values: '3x20'
-      - series: 'quorate_group_voters{instance="a:7070",group="4"}'
-        values: '5x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="4"}'
-        values: '4x20'
-      - series: 'quorate_group_voters{instance="a:7070",group="5"}'
+      - series: 'quorate_group_health{instance="a:7070",group="2"}'
+        values: '0x20'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="2"}'
+        values: '0x20'
+      - series: 'quorate_group_health{instance="a:7070",group="3"}'
         values: '1x20'
-      - series: 'quorate_group_voters_healthy{instance="a:7070",group="5"}'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="3"}'
+        values: '3x20'
+      - series: 'quorate_group_health{instance="a:7070",group="4"}'
         values: '1x20'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="4"}'
+        values: '0x20'
+      - series: 'quorate_group_health{instance="a:7070",group="5"}'
+        values: '0x20'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="5"}'
+        values: '1x20'
+      - series: 'quorate_group_health{instance="a:7070",group="6"}'
+        values: '2x20'
+      - series: 'quorate_group_voters_essential{instance="a:7070",group="6"}'
+        values: '3x20'
     alert_rule_test:
       - eval_time: 30s
         alertname: QuorateQuorumAtRisk
@@ -288,6 +282,34 @@ tests:
             exp_annotations:
               summary: "Group 3 stops when it loses one more voter"
               runbook_url: docs/operations/runbook.md#quoratequorumatrisk
+
+  - name: a long repair and a mismatch fire, a short repair does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_group_health{instance="a:7070",group="1"}'
+        values: '1x20'
+      - series: 'quorate_group_health{instance="a:7070",group="2"}'
+        values: '1x10 0x10'
+      - series: 'quorate_groups_inconsistent{instance="a:7070"}'
+        values: '0x10 2x10'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateGroupInconsistent
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: QuorateGroupInconsistent
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "The replicas of 2 groups have different states"
+              runbook_url: docs/operations/runbook.md#quorategroupinconsistent
+      - eval_time: 18m
+        alertname: QuorateGroupDegraded
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: "1"}
+            exp_annotations:
+              summary: "Group 1 has been degraded for 15 minutes"
+              runbook_url: docs/operations/runbook.md#quorategroupdegraded
 
   - name: five terms within ten minutes are flapping, two are not
     interval: 1m
