@@ -28,7 +28,7 @@ def check_voter_leaves_and_returns(fixture):
     cells = user.wait_for_row("Operations", "add-voter", lambda cells: "done" in cells[2], "done")
     assert cells[1] == "group 3, node 3", cells
     user.navigate("overview")
-    user.wait_for_text("The voters of group 3 are 1, 2 and 3 now")
+    user.wait_for_text("Group 3 has the voters 1,2,3 now")
 
 
 def check_add_and_remove_groups(fixture):

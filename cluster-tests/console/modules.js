@@ -44,24 +44,15 @@ assertEqual(path({ key: 'a/../b c?#%é' }), '/v1/raw/default/a%2f..%2fb%20c%3f%2
 assertEqual(path({ key_b64: '/wA=' }), '/v1/raw/default/%ff%00', 'a path of bytes');
 throws(() => path({ key: '..' }), 'a key that a browser would take for a way up');
 
-const { changes } = await module('changes');
-const group = (leader) => ({ id: 1, leader, voters: [1, 2] });
-const node = (state) => ({ id: 2, state });
-const cluster = (leader, state) => ({ epoch: 1, nodes: [node(state)], groups: [group(leader)] });
-assertEqual(changes(cluster(2, 'active'), cluster(null, 'down')), ['Node 2 is unreachable.', 'Group 1 has no leader.'], 'a loss');
-assertEqual(changes(cluster(null, 'down'), cluster(1, 'active')), ['Node 2 is reachable again.', 'Node 1 leads group 1 now; it had none.'], 'a return');
-assertEqual(changes(cluster(1, 'active'), cluster(1, 'active')), [], 'nothing');
+const { groupHealth, memoryHealth } = await module('overview');
+const levelWith = (...states) => groupHealth({ groups: states.map((state) => ({ health: { state } })) })[0];
+assertEqual([levelWith('available'), levelWith('available', 'degraded'), levelWith('degraded', 'unavailable')], ['good', 'warn', 'bad'], 'groups');
+const levelAt = (used, evicts) => memoryHealth({ nodes: [{ memory_bytes: used, memory_max_bytes: 100, evicts }] })[0];
+assertEqual([levelAt(50, false), levelAt(95, true), levelAt(95, false), levelAt(99, true)], ['good', 'good', 'warn', 'warn'], 'memory');
 
-const { problems } = await module('pill');
-assertEqual(problems({ nodes: [node('active')], groups: [group(1)] }), [], 'in health');
-assertEqual(problems({ nodes: [node('down'), node('down')], groups: [group(null)] }), ['2 nodes down', '1 group without a leader'], 'ill');
-
-const { groupHealth } = await module('overview');
-const levelWith = (voters, down) => groupHealth({
-  nodes: [1, 2, 3, 4, 5].map((id) => ({ id, state: id <= down ? 'down' : 'active' })), groups: [{ leader: 5, voters }],
-})[0];
-assertEqual([0, 1, 2, 3].map((down) => levelWith([1, 2, 3, 4, 5], down)), ['good', 'good', 'warn', 'bad'], 'five voters');
-assertEqual([levelWith([3, 4, 5], 2), levelWith([4, 5], 0)], ['good', 'warn'], 'only voters count');
+const { transferText } = await module('transfers');
+assertEqual(transferText({ phase: 'log', done_bytes: 1024, total_bytes: 4096, bytes_per_second: 1024, remaining_seconds: 3, write_limit: 512 }),
+  'Sending the log: 1 KiB of 4 KiB at 1 KiB/s, about 3 s left. Writes are slowed to 512 B/s', 'a transfer');
 
 const { runs } = await module('slots');
 assertEqual(runs({ first: 250, last: 770, group: 3 }).map(({ x, y, width }) => [x, y, width]),

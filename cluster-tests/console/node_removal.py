@@ -12,7 +12,7 @@ def check_node_leaves(fixture):
     user.wait_for_text("✓ remove-node")
     user.click("Close")
     user.wait_for_text("2/2")
-    user.wait_for_text("4 would lose the quorum if one more node fails")
+    user.wait_for_text("groups 0,1,2,3: 2 of 3 voters caught up")
     page.wait("document.querySelector('.history').textContent.includes('Node 3 left the cluster.')", "it in the history")
     assert user.row("Nodes", "3") is None
     user.navigate("operations")

@@ -22,9 +22,9 @@ def check_modules(fixture):
 def check_topology(fixture):
     page, user = fixture.open()
     user.wait_for_text("3/3")
-    user.wait_for_text("all have a leader")
+    user.wait_for_text("all available")
     user.wait_for_text("16,384")
-    user.wait_for_text("node 1: ✓ healthy")
+    user.wait_for_text("node 1: ✓ available")
     nodes = fixture.nodes[0].request("GET", "/v1/cluster/nodes")[1]["nodes"]
     addresses = {node["id"]: node["http"] for node in nodes}
     for node in fixture.nodes:
@@ -34,10 +34,10 @@ def check_topology(fixture):
     assert sorted(led) == ["0", "1", "2", "3"], led
     user.navigate("groups")
     cells = user.wait_for_row("Groups", "2", lambda cells: cells[3] == "1, 2, 3", "three voters")
-    assert "node" in cells[1] and cells[2].isdigit() and cells[8].startswith("20"), cells
+    assert "node" in cells[1] and cells[2].isdigit() and cells[8] == "✓ available", cells
     user.navigate("groups/2")
     for node in fixture.nodes:
-        user.wait_for_row("Replicas", str(node.number), lambda cells: "✓ reachable" in cells[2], "healthy")
+        user.wait_for_row("Replicas", str(node.number), lambda cells: "✓ caught up" in cells[2], "healthy")
 
 
 def check_root_redirects(fixture):

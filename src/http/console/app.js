@@ -25,11 +25,12 @@ const SPOKEN_MAX = 3;
 
 // Announces new events to screen readers.
 function startAnnouncer() {
-  let spokenMs = state.history[0]?.atMs ?? 0;
+  // Events from before the page was opened are no news.
+  let known = null;
   listen(['history'], () => {
-    const recent = state.history.filter(({ atMs }) => atMs > spokenMs).slice(0, SPOKEN_MAX).reverse();
-    spokenMs = state.history[0]?.atMs ?? spokenMs;
-    setText(byId('announcer'), recent.map(({ text }) => text).join(' '));
+    const recent = state.history.filter(({ key }) => known && !known.has(key)).slice(0, SPOKEN_MAX).reverse();
+    known = new Set(state.history.map(({ key }) => key));
+    if (recent.length > 0) setText(byId('announcer'), recent.map(({ text }) => text).join(' '));
   });
 }
 

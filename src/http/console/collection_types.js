@@ -36,7 +36,7 @@ function removeAt([index, value]) {
 
 export const TYPES = {
   hash: {
-    label: 'Hash', unit: ['field', 'fields'], length: 'HLEN', columns: ['Field', 'Value'], inputs: ['Field', 'Value'], first: '0',
+    label: 'Hash', unit: ['field', 'fields'], columns: ['Field', 'Value'], inputs: ['Field', 'Value'], first: '0',
     canMatch: true,
     page: (key, cursor, pattern) => ['HSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
     parse: (result) => scanned(result, pairs),
@@ -45,7 +45,7 @@ export const TYPES = {
     remove: ([name, old]) => unchanged(['HGET', name], old, ['HDEL', name]),
   },
   list: {
-    label: 'List', unit: ['element', 'elements'], length: 'LLEN', columns: ['Index', 'Value'], inputs: ['Value'], first: 0,
+    label: 'List', unit: ['element', 'elements'], columns: ['Index', 'Value'], inputs: ['Value'], first: 0,
     start: 'Start at index',
     page: (key, index) => ['LRANGE', key, index, Number(index) + PAGE_ELEMENTS],
     parse: (items, index) => ranged(items.map((item, at) => [String(Number(index) + at), replyBytes(item)]), () => Number(index) + PAGE_ELEMENTS),
@@ -54,7 +54,7 @@ export const TYPES = {
     remove: removeAt,
   },
   set: {
-    label: 'Set', unit: ['member', 'members'], length: 'SCARD', columns: ['Member'], inputs: ['Member'], first: '0',
+    label: 'Set', unit: ['member', 'members'], columns: ['Member'], inputs: ['Member'], first: '0',
     canMatch: true,
     page: (key, cursor, pattern) => ['SSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
     parse: (result) => scanned(result, (members) => members.map((member) => [member])),
@@ -62,7 +62,7 @@ export const TYPES = {
     remove: ([member]) => unchanged(['SISMEMBER', member], 1, ['SREM', member]),
   },
   zset: {
-    label: 'Sorted set', unit: ['member', 'members'], length: 'ZCARD', columns: ['Member', 'Score'], inputs: ['Member', 'Score'], first: 0,
+    label: 'Sorted set', unit: ['member', 'members'], columns: ['Member', 'Score'], inputs: ['Member', 'Score'], first: 0,
     start: 'Start at rank',
     page: (key, rank) => ['ZRANGE', key, rank, Number(rank) + PAGE_ELEMENTS, 'WITHSCORES'],
     parse: (items, rank) => ranged(pairs(items).map(([member, score]) => [replyBytes(member), score]), () => Number(rank) + PAGE_ELEMENTS),
@@ -71,7 +71,7 @@ export const TYPES = {
     remove: ([member, old]) => unchanged(['ZSCORE', member], old, ['ZREM', member]),
   },
   stream: {
-    label: 'Stream', unit: ['entry', 'entries'], length: 'XLEN', columns: ['ID', 'Fields'], inputs: ['Field', 'Value'], first: '+',
+    label: 'Stream', unit: ['entry', 'entries'], columns: ['ID', 'Fields'], inputs: ['Field', 'Value'], first: '+',
     start: 'Start at ID', hasManyFields: true,
     page: (key, id) => ['XREVRANGE', key, id, '-', 'COUNT', PAGE_ELEMENTS + 1],
     parse: (entries) => ranged(entries.map(([id, fields]) => [id, pairs(fields.map(replyBytes))]), () => entries.at(-1)[0]),

@@ -4,7 +4,7 @@ import { get } from './api.js';
 import { buttons, form, open } from './dialog.js';
 import { el, field, setText } from './dom.js';
 import { problemBox } from './problem.js';
-import { refresh, recordEvents } from './state.js';
+import { refresh } from './state.js';
 
 const POLL_INTERVAL_MS = 500;
 /** Consecutive polling failures after which the dialog stops tracking an operation. The operation itself continues. */
@@ -70,7 +70,6 @@ async function showProgress(started, feedback, isOpen) {
   let [operation, failures] = [started, 0];
   for (;;) {
     setText(line, `${MARKS[operation.state]} ${operation.kind}: ${operation.detail || operation.state}`);
-    if (operation.state !== 'running') recordEvents([`The operation ${operation.kind} is ${operation.state}.`]);
     if (operation.state !== 'running' || !isOpen() || failures >= FAILURES_MAX) return;
     await new Promise((wake) => setTimeout(wake, POLL_INTERVAL_MS));
     try {

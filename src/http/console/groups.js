@@ -3,8 +3,10 @@
 import { addGroups, groupActions } from './actions.js';
 import { byId, el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
+import { HEALTH } from './pill.js';
 import { listen, state } from './state.js';
 import { table, textView } from './table.js';
+import { transferCell } from './transfers.js';
 
 let selected = null;
 
@@ -13,6 +15,15 @@ function leaderCell() {
   return { node, update: ({ leader }) => {
     setText(node, leader === null ? '▲ none' : `node ${leader}`);
     setAttribute(node, 'data-state', leader === null ? 'down' : null);
+  } };
+}
+
+function healthCell() {
+  const node = el('span', { class: 'state' });
+  return { node, update: ({ health }) => {
+    const [text, level] = HEALTH[health.state];
+    setText(node, text);
+    setAttribute(node, 'data-state', level);
   } };
 }
 
@@ -40,7 +51,7 @@ const COLUMNS = [
   { title: 'Log', number: true, text: range },
   { title: 'Applied', number: true, text: ({ applied }) => format.count(applied) },
   { title: 'Max lag', number: true, text: (group) => format.count(maxLag(group)) },
-  { title: 'Group time', number: true, text: (group) => format.moment(group.time_ms) },
+  { title: 'Health', make: healthCell },
   { title: 'Keys', number: true, text: ({ keys }) => format.count(keys) },
   { title: 'Bytes', number: true, text: ({ bytes }) => format.bytes(bytes) },
 ];
@@ -48,10 +59,15 @@ const COLUMNS = [
 const REPLICA_COLUMNS = [
   { title: 'Node', header: true, text: ({ node }) => String(node) },
   { title: 'Role', text: ({ node, group }) => role(node, group) },
-  { title: 'Health', text: ({ healthy }) => (healthy ? '✓ reachable' : '▲ unreachable') },
+  { title: 'Health', wrap: true, make: () => transferCell(replicaHealth) },
   { title: 'Match index', number: true, text: ({ matched }) => format.count(matched) },
   { title: 'Lag, entries', number: true, text: ({ lag }) => format.count(lag) },
 ];
+
+function replicaHealth({ healthy, caught_up: isCaughtUp }) {
+  if (!healthy) return '▲ unreachable';
+  return isCaughtUp ? '✓ caught up' : '◆ lagging';
+}
 
 function role(node, group) {
   if (group.leader === node) return 'leader';
@@ -59,6 +75,7 @@ function role(node, group) {
 }
 
 const DETAILS = [
+  ['Health', ({ health }) => health.reason || health.state],
   ['Leader', ({ leader }) => (leader === null ? '▲ none' : `node ${leader}`)],
   ['Term', ({ term }) => format.count(term)],
   ['Reported by', (group) => `node ${group.seen_by}`],

@@ -21,7 +21,7 @@ function stateOf(node) {
   const problems = [node.disk_full && `disk: ${node.disk_full}`];
   if (node.repairing?.length) problems.push(`repairs ${format.list(node.repairing.map(format.groupName))}`);
   if (node.diverged?.length) problems.push(`diverged in ${format.list(node.diverged.map(format.groupName))}`);
-  return [node.state, ...problems.filter(Boolean)].join(', ');
+  return [node.state === 'drained' && node.replicas > 0 ? 'draining' : node.state, ...problems.filter(Boolean)].join(', ');
 }
 
 function stateCell() {
@@ -96,5 +96,5 @@ const COLUMNS = [
 export function nodeTable() {
   const nodes = table({ caption: 'Nodes', columns: COLUMNS, keyOf: ({ id }) => id });
   listen(['cluster'], () => nodes.update(state.cluster.nodes));
-  return el('section', {}, el('h2', {}, 'Nodes'), nodes.node);
+  return el('section', { class: 'nodes' }, el('h2', {}, 'Nodes'), nodes.node);
 }

@@ -5,6 +5,7 @@ import { byId, el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
 import { listen, state } from './state.js';
 import { table } from './table.js';
+import { transferCell } from './transfers.js';
 
 const MARKS = { running: '… running', done: '✓ done', failed: '▲ failed' };
 const MOVES_SLOTS = ['move-slots', 'add-groups', 'split-group', 'remove-group'];
@@ -30,7 +31,7 @@ const COLUMNS = [
   { title: 'Operation', header: true, text: ({ kind }) => kind },
   { title: 'Target', text: about },
   { title: 'State', text: (operation) => MARKS[operation.state] ?? operation.state },
-  { title: 'Details', wrap: true, text: ({ detail, error }) => error?.detail ?? detail },
+  { title: 'Details', wrap: true, make: () => transferCell(({ detail, error }) => error?.detail ?? detail) },
   { title: 'Reason', wrap: true, text: ({ reason }) => reason ?? 'requested' },
   { title: 'Started', number: true, text: (operation) => format.moment(operation.started_ms) },
   { title: 'Updated', number: true, text: (operation) => format.moment(operation.updated_ms) },

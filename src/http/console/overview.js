@@ -1,11 +1,16 @@
 // Overview: cluster health, nodes, traffic charts and recent events.
 
 import { chart, roundUpBytes } from './chart.js';
-import { byId, el, setText } from './dom.js';
+import { byId, el, field, select, setText } from './dom.js';
 import * as format from './format.js';
 import { nodeTable } from './nodes.js';
-import { listen, state } from './state.js';
+import { chartNode, listen, state } from './state.js';
 import { keyed, textView } from './table.js';
+import { transferTable } from './transfers.js';
+
+/** As in `quorate doctor`: the share of its memory above which a node is too full. One that evicts is meant to be full. */
+const MEMORY_USED_MAX = 0.8;
+const EVICTING_MEMORY_USED_MAX = 0.98;
 
 function tile(label) {
   const value = el('span', { class: 'tile-value' }, '–');
@@ -23,15 +28,28 @@ function tile(label) {
 const levelOf = (ok) => (ok ? 'good' : 'bad');
 
 /** The level and the note of the Groups card, for a `GET /v1/cluster` response. Pure. */
-export function groupHealth({ nodes, groups }) {
-  const leaderless = groups.filter(({ leader }) => leader === null).length;
-  if (leaderless > 0) return ['bad', `${leaderless} without a leader`];
-  const up = new Set(nodes.filter((node) => node.state !== 'down').map(({ id }) => id));
-  const spare = groups.map(({ voters }) => voters.filter((id) => up.has(id)).length - Math.floor(voters.length / 2) - 1);
-  const lost = spare.filter((count) => count < 0).length;
-  if (lost > 0) return ['bad', `${lost} without a quorum`];
-  const atRisk = spare.filter((count) => count === 0).length;
-  return atRisk > 0 ? ['warn', `${atRisk} would lose the quorum if one more node fails`] : ['good', 'all have a leader'];
+export function groupHealth({ groups }) {
+  const count = (wanted) => groups.filter(({ health }) => health.state === wanted).length;
+  if (count('unavailable') > 0) return ['bad', `${count('unavailable')} unavailable`];
+  return count('degraded') > 0 ? ['warn', `${count('degraded')} degraded`] : ['good', 'all available'];
+}
+
+/** The same for the Memory card. Pure. */
+export function memoryHealth({ nodes }) {
+  const share = (node) => node.memory_bytes / (node.memory_max_bytes || Infinity);
+  const isTooFull = nodes.some((node) => share(node) > (node.evicts ? EVICTING_MEMORY_USED_MAX : MEMORY_USED_MAX));
+  return [isTooFull ? 'warn' : 'good', `fullest node at ${format.percent(Math.max(0, ...nodes.map(share)))}`];
+}
+
+function reasons() {
+  const items = el('ul', { class: 'plan warning' });
+  const update = keyed(items, (reason) => reason, () => textView((reason) => reason, {}, 'li'));
+  const section = el('section', { hidden: true }, el('h2', {}, 'Needs attention'), items);
+  listen(['cluster'], () => {
+    update(state.cluster.health.reasons);
+    section.hidden = state.cluster.health.reasons.length === 0;
+  });
+  return section;
 }
 
 function tiles() {
@@ -44,9 +62,8 @@ function tiles() {
     const total = ranges.reduce((sum, { first, last }) => sum + last - first + 1, 0);
     const served = health.slots_served === total;
     slots.show(format.count(health.slots_served), levelOf(served), served ? 'all served' : `of ${format.count(total)} served`);
-    const fullest = Math.max(0, ...all.map((node) => node.memory_bytes / (node.memory_max_bytes || Infinity)));
     const used = all.reduce((sum, node) => sum + node.memory_bytes, 0);
-    memory.show(format.bytes(used), levelOf(fullest < 0.8), `fullest node at ${format.percent(fullest)}`);
+    memory.show(format.bytes(used), ...memoryHealth(state.cluster));
   });
   return el('div', { class: 'tiles' }, nodes.node, groups.node, slots.node, memory.node);
 }
@@ -61,26 +78,36 @@ function charts() {
     chart({ title: 'Hit rate', show: format.percent, top: 1, lines: [line('hit rate', 'hitRate')] }),
     chart({ title: 'Errors', show: rate, lines: [line('refused or unknown', 'errors')] }),
     chart({ title: 'Keys', show: integer, lines: [line('keys', 'keys')] }),
-    chart({ title: 'Memory', show: format.bytes, round: roundUpBytes, lines: [line('all replicas', 'memory')] }),
+    chart({ title: 'Memory', show: format.bytes, round: roundUpBytes, lines: [line('keys and log', 'memory'), line('resident', 'resident')] }),
+    chart({ title: 'Removed keys', show: rate, lines: [line('evicted', 'evicted'), line('expired', 'expired')] }),
+    chart({ title: 'Connections', show: integer, lines: [line('clients', 'connections')] }),
+    chart({ title: 'CPU', show: (cores) => `${format.significant(cores)} cores`, lines: [line('user and system', 'cpu')] }),
   ];
 }
 
 function traffic() {
   const all = charts();
   listen(['charts', 'cluster'], () => all.forEach(({ update }) => update(Date.now())));
-  const note = el('p', { class: 'hint' }, 'Client requests across all nodes, including nodes that are down now.');
-  return el('section', {}, el('h2', {}, 'The last hour'), note, el('div', { class: 'charts' }, ...all.map(({ node }) => node)));
+  const chosen = select([], '', { onchange: () => chartNode(chosen.value) });
+  const options = keyed(chosen, (id) => id, (value) => textView((id) => (id === '' ? 'All nodes' : `Node ${id}`), { value }, 'option'));
+  listen(['cluster'], () => {
+    options(['', ...state.cluster.nodes.map(({ id }) => id)]);
+    // The chosen node may have left the cluster.
+    chartNode(chosen.value);
+  });
+  const choice = el('div', { class: 'row' }, field('Charts of', chosen, 'The sums include nodes that are down now.'));
+  return el('section', {}, el('h2', {}, 'The last hour'), choice, el('div', { class: 'charts' }, ...all.map(({ node }) => node)));
 }
 
 function history() {
   const items = el('ol', { class: 'history' });
-  const none = el('p', { class: 'empty' }, 'Nothing changed since this tab was opened.');
+  const none = el('p', { class: 'empty' }, 'No recent events.');
   const make = () => {
     const time = textView(({ atMs }) => format.moment(atMs), {}, 'time');
     const text = textView((item) => item.text);
     return { node: el('li', {}, time.node, text.node), update: (item) => [time, text].forEach((part) => part.update(item)) };
   };
-  const update = keyed(items, (item) => item, make);
+  const update = keyed(items, ({ key }) => key, make);
   const show = () => {
     update(state.history);
     none.hidden = state.history.length > 0;
@@ -94,5 +121,5 @@ function history() {
 export function startOverview() {
   const id = el('p', { class: 'hint' });
   listen(['cluster'], () => setText(id, `Cluster ${state.cluster.cluster_id}, slot table epoch ${state.cluster.epoch}`));
-  byId('view-overview').append(id, tiles(), nodeTable(), traffic(), history());
+  byId('view-overview').append(id, tiles(), reasons(), transferTable(), nodeTable(), traffic(), history());
 }

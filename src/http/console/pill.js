@@ -3,21 +3,12 @@
 import { byId, setAttribute, setText } from './dom.js';
 import { listen, state } from './state.js';
 
-/** Lists the problems in a `GET /v1/cluster` response. Empty for a healthy cluster. */
-export function problems({ nodes, groups }) {
-  const down = nodes.filter((node) => node.state === 'down').length;
-  const leaderless = groups.filter(({ leader }) => leader === null).length;
-  const full = nodes.filter((node) => node.disk_full).length;
-  const counts = [[down, 'down'], [leaderless, 'without a leader'], [full, 'with a full disk']];
-  const kinds = [['node', 'nodes'], ['group', 'groups'], ['node', 'nodes']];
-  return counts.map(([count, what], index) => count && `${count} ${kinds[index][count === 1 ? 0 : 1]} ${what}`).filter(Boolean);
-}
+/** The text and the `data-state` of each health state of the API. */
+export const HEALTH = { available: ['✓ available', 'active'], degraded: ['◆ degraded', 'suspect'], unavailable: ['▲ unavailable', 'down'] };
 
-function text() {
-  if (state.problem?.status === 0) return '▲ unreachable';
-  if (state.problem) return `▲ ${state.problem.title}`;
-  const found = problems(state.cluster);
-  return found.length === 0 ? '✓ healthy' : `▲ ${found.join(', ')}`;
+function health() {
+  if (state.problem?.status === 0) return ['▲ unreachable', 'down'];
+  return state.problem ? [`▲ ${state.problem.title}`, 'down'] : HEALTH[state.cluster.health.state];
 }
 
 /** Shows the health and this node's ID, once the first poll has completed. */
@@ -25,8 +16,8 @@ export function startPill() {
   const pill = byId('pill');
   listen(['cluster', 'health'], () => {
     if (!state.cluster && !state.problem) return;
-    const now = text();
+    const [now, level] = health();
     setText(pill, state.self === null ? now : `node ${state.self}: ${now}`);
-    setAttribute(pill, 'data-state', now.startsWith('✓') ? 'active' : 'down');
+    setAttribute(pill, 'data-state', level);
   });
 }

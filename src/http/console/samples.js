@@ -10,6 +10,11 @@ const VALUES = {
   p99: ({ latency }, { bounds }) => quantile(latency, bounds, 0.99),
   keys: ({ keys }) => keys,
   memory: ({ memory_bytes: bytes }) => bytes,
+  resident: ({ resident_bytes: bytes }) => bytes,
+  evicted: ({ evicted }, { seconds }) => evicted / seconds,
+  expired: ({ expired }, { seconds }) => expired / seconds,
+  connections: ({ connections }) => connections,
+  cpu: ({ cpu_ms: ms }, { seconds }) => ms / 1000 / seconds,
 };
 
 /** Points over time: `{ atMs, value }`, where `null` is no value. */

@@ -1,7 +1,6 @@
 // The shared cluster state and its listeners. Views read this state and do not poll for it themselves.
 
 import { get } from './api.js';
-import { changes } from './changes.js';
 import { Poll } from './poll.js';
 import { Recorder } from './samples.js';
 
@@ -9,30 +8,9 @@ const CLUSTER_EVERY_MS = 1500;
 const GROUPS_EVERY_MS = 2000;
 const CHARTS_EVERY_MS = 5000;
 const OPERATIONS_EVERY_MS = 2000;
+const EVENTS_EVERY_MS = 2000;
 /** Maximum number of events in the history. */
 const HISTORY_MAX = 50;
-const STORAGE_KEY = 'quorate.events';
-
-// The events and the cluster state that they lead up to are saved, so that a reload loses no event, not even one that
-// happens while the page loads.
-function loadEvents() {
-  try {
-    return JSON.parse(sessionStorage.getItem(STORAGE_KEY)) ?? {};
-  } catch {
-    return {};
-  }
-}
-
-function saveEvents() {
-  try {
-    sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ history: state.history, cluster: state.cluster ?? saved.cluster }));
-  } catch {
-    // Storage is unavailable, so the events last only until the page is reloaded.
-  }
-}
-
-const saved = loadEvents();
-window.addEventListener('pagehide', saveEvents);
 
 /**
  * Empty until the first response. `rebalance` is the automatic rebalancing plan, `problem` is why the last poll failed,
@@ -40,11 +18,15 @@ window.addEventListener('pagehide', saveEvents);
  */
 export const state = {
   self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, since: null,
-  history: saved.history ?? [], recorder: new Recorder(),
+  history: [], recorder: new Recorder(),
 };
 
 const listeners = new Map();
 let unreachable = false;
+/** The events of the cluster, and those that only this page knows. */
+const events = { cluster: [], own: [] };
+/** The id of the node that the charts show, or '' for all. */
+let charted = '';
 
 /** Calls `listener()` whenever one of these changes: `cluster`, `groups`, `operations`, `charts`, `health`, `history`. */
 export function listen(names, listener) {
@@ -55,27 +37,26 @@ function notify(name) {
   for (const listener of listeners.get(name) ?? []) listener();
 }
 
-/** Adds events to the history, newest first. They are also announced to screen readers. */
-export function recordEvents(sentences) {
-  if (sentences.length === 0) return;
-  const atMs = Date.now();
-  state.history = [...sentences.map((text) => ({ atMs, text })), ...state.history].slice(0, HISTORY_MAX);
+function showEvents() {
+  const all = [...events.cluster, ...events.own].map(({ at_ms: atMs, node, text }) => ({ atMs, text, key: `${atMs} ${node} ${text}` }));
+  state.history = all.sort((one, other) => other.atMs - one.atMs).slice(0, HISTORY_MAX);
   notify('history');
 }
 
-// Another cluster may have taken over the address, such as a new demo.
-function recordChanges(before, now) {
-  if (before.cluster_id === now.cluster_id) return recordEvents(changes(before, now));
-  state.history = [];
-  return notify('history');
+function recordEvent(text) {
+  events.own = [{ at_ms: Date.now(), text }, ...events.own].slice(0, HISTORY_MAX);
+  showEvents();
+}
+
+async function pollEvents() {
+  events.cluster = (await get('/v1/cluster/events?timeout=6s')).events;
+  showEvents();
 }
 
 async function pollCluster() {
   try {
     state.self ??= (await get('/v1/cluster/groups/0?local=true')).seen_by;
-    const now = await get('/v1/cluster?timeout=6s');
-    recordChanges(state.cluster ?? saved.cluster ?? now, now);
-    state.cluster = now;
+    state.cluster = await get('/v1/cluster?timeout=6s');
     healthy();
   } catch (problem) {
     failed(problem);
@@ -92,7 +73,7 @@ function healthy() {
 
 function failed(problem) {
   if (problem.status !== 0) markReachable();
-  else if (!unreachable) recordEvents(['This node is unreachable.']);
+  else if (!unreachable) recordEvent('This node is unreachable.');
   unreachable = problem.status === 0;
   Object.assign(state, { problem, since: state.since ?? Date.now() });
   notify('health');
@@ -100,7 +81,7 @@ function failed(problem) {
 
 // Any response counts, even an error from a node that is still starting.
 function markReachable() {
-  if (unreachable) recordEvents(['This node is reachable again.']);
+  if (unreachable) recordEvent('This node is reachable again.');
   unreachable = false;
 }
 
@@ -110,8 +91,11 @@ async function pollGroups() {
 }
 
 async function pollCharts() {
-  state.recorder.read(await get('/v1/cluster/history?timeout=6s'));
-  notify('charts');
+  const node = charted;
+  const history = await get(`/v1/cluster/history?timeout=6s${node && `&node=${node}`}`);
+  if (node !== charted) return pollCharts();
+  state.recorder.read(history);
+  return notify('charts');
 }
 
 async function pollOperations() {
@@ -121,12 +105,21 @@ async function pollOperations() {
   notify('operations');
 }
 
+const chartsPoll = new Poll(pollCharts, CHARTS_EVERY_MS);
 const polls = [
   new Poll(pollCluster, CLUSTER_EVERY_MS),
   new Poll(pollGroups, GROUPS_EVERY_MS),
-  new Poll(pollCharts, CHARTS_EVERY_MS),
+  chartsPoll,
+  new Poll(pollEvents, EVENTS_EVERY_MS),
   new Poll(pollOperations, OPERATIONS_EVERY_MS),
 ];
+
+/** Makes the charts show one node, given its id as a string, or all nodes for ''. */
+export function chartNode(id) {
+  if (id === charted) return;
+  charted = id;
+  chartsPoll.now();
+}
 
 /** Creates a view's own poll, which `refresh` includes. */
 export function addPoll(request, everyMs) {

@@ -46,7 +46,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "report.js" "hot_keys.js" "slow_log.js" "tokens.js" "backups.js"
     "app.js" "route.js" "state.js" "poll.js" "api.js" "token.js" "theme.js"
     "dom.js" "table.js" "dialog.js" "confirm.js" "token_dialog.js" "problem.js" "banner.js" "pill.js"
-    "format.js" "value.js" "fields.js" "changes.js" "samples.js" "chart.js" "live.js"
+    "format.js" "value.js" "fields.js" "transfers.js" "samples.js" "chart.js" "live.js"
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };
 
