@@ -34,6 +34,8 @@ enum Arguments {
     Failover(commands::Failover),
     /// Write far more than fits in memory while killing nodes, and check their memory usage.
     Memory(commands::Memory),
+    /// Destroy and replace a node of a full cache under load, and check errors, transfers, memory and disk space.
+    Repair(commands::Repair),
     /// Inject process, network, disk, clock and membership faults concurrently while clients write, and check
     /// each round.
     Nemesis(commands::Nemesis),
@@ -84,6 +86,10 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Arguments::Memory(memory) => {
             until_interrupted(memory.run(&mut out))?;
+            true
+        }
+        Arguments::Repair(repair) => {
+            until_interrupted(repair.run(&mut out))?;
             true
         }
         Arguments::Nemesis(nemesis) => {

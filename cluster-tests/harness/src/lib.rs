@@ -7,6 +7,7 @@
 //! - [`cluster`]: local `quorate` processes and the faults injected into them;
 //! - [`netns`]: a network namespace per node, for network fault injection;
 //! - [`memory`]: checks that nodes stay within their memory limits;
+//! - [`repair`]: replaces a node of a full cache under load;
 //! - [`nemesis`]: seeded rounds that combine all these faults;
 //! - [`failover`]: checks that clients do not notice the failure of a leader;
 //! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
@@ -33,6 +34,7 @@ pub mod netns;
 pub mod ports;
 pub mod process;
 pub mod queue_workload;
+pub mod repair;
 pub mod report;
 pub mod scenario;
 pub mod seed;

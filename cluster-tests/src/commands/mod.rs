@@ -14,7 +14,7 @@ use quorate_harness::fault_free_run::WorkloadRun;
 use quorate_harness::nemesis::Until;
 use quorate_harness::scenario::Scenario;
 use quorate_harness::workload::{Mix, Protocol};
-use quorate_harness::{crash, disk, failover, memory, nemesis, seed};
+use quorate_harness::{crash, disk, failover, memory, nemesis, repair, seed};
 
 #[cfg(feature = "mutants")]
 pub(crate) use self::simulated::Mutants;
@@ -203,6 +203,36 @@ impl Memory {
         let duration = Duration::try_from_secs_f64(self.minutes * 60.0)?;
         let memory_max = self.memory_max << 20;
         memory::Plan { duration, groups: self.groups, memory_max, plot: self.plot }.run(out).await
+    }
+}
+
+/// Options of the repair of a full cache.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Repair {
+    /// Memory limit for the maps and log of each node, in MiB.
+    #[arg(long, default_value_t = 3072)]
+    memory_max: u64,
+    /// Values that clients write, in MB per second.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..))]
+    write_rate: u64,
+    /// Size of each value, in bytes.
+    #[arg(long, default_value_t = 16_384, value_parser = clap::value_parser!(u32).range(1..))]
+    value_bytes: u32,
+    /// Also measure snapshots, disk writes and a restart.
+    #[arg(long)]
+    measure: bool,
+    /// Measure redis-server instead of Quorate.
+    #[arg(long)]
+    redis: bool,
+}
+
+impl Repair {
+    /// Runs the repair.
+    pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
+        let mut plan =
+            repair::Plan::new(self.memory_max << 20, self.write_rate * 1_000_000, self.value_bytes as usize);
+        plan.measures = self.measure;
+        if self.redis { plan.run_redis(out).await } else { plan.run(out).await }
     }
 }
 

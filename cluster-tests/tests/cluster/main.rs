@@ -17,6 +17,7 @@ mod placement;
 mod queues;
 mod quorum;
 mod reads;
+mod repair;
 mod resp;
 mod snapshots;
 mod support;

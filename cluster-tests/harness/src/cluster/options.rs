@@ -51,6 +51,8 @@ pub struct Options {
     pub memory_limit: Option<u64>,
     /// Milliseconds after which others replace a node that is down. `None`: replicas and leaders stay where the test puts them.
     pub replace_after: Option<u64>,
+    /// Milliseconds between consistency checks.
+    pub verify_interval: Option<u64>,
     /// The storage that nodes use.
     pub storage: Storage,
     /// The network that connects the nodes.
@@ -83,7 +85,8 @@ impl Options {
         ];
         let rebalance = if self.replace_after.is_some() { "yes" } else { "no" };
         let given = sizes.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_string()]));
-        let replace_after = self.replace_after.map(|ms| ["--replace-after".to_owned(), format!("{ms}ms")]);
-        given.chain(replace_after).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
+        let times = [("--replace-after", self.replace_after), ("--verify-interval", self.verify_interval)];
+        let times = times.into_iter().filter_map(|(flag, ms)| Some([flag.to_owned(), format!("{}ms", ms?)]));
+        given.chain(times).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
     }
 }

@@ -50,7 +50,7 @@ struct Sample {
 impl Plan {
     /// Returns a node's memory limit, in bytes.
     fn limit(&self) -> u64 {
-        self.memory_max + self.memory_max / 4 + OVERHEAD_BYTES
+        resident_max(self.memory_max)
     }
 
     /// Runs the test and prints each node's peak memory usage. Fails if a node exceeded the limit or exited
@@ -113,14 +113,19 @@ fn kill_or_start(cluster: &mut Cluster, samples: usize) -> anyhow::Result<()> {
     }
 }
 
-/// The resident memory of a process, bytes.
-struct MemoryUsage {
-    now: u64,
-    /// The peak since the process started.
-    peak: u64,
+/// Returns the documented limit of the resident memory of a node with this `--memory-max`.
+pub(crate) fn resident_max(memory_max: u64) -> u64 {
+    memory_max + memory_max / 4 + OVERHEAD_BYTES
 }
 
-fn memory_usage(pid: u32) -> anyhow::Result<MemoryUsage> {
+/// The resident memory of a process, bytes.
+pub(crate) struct MemoryUsage {
+    now: u64,
+    /// The peak since the process started.
+    pub(crate) peak: u64,
+}
+
+pub(crate) fn memory_usage(pid: u32) -> anyhow::Result<MemoryUsage> {
     let status =
         std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's memory usage")?;
     let bytes = |name: &str| {

@@ -37,6 +37,8 @@ const VALUE_BYTES: usize = 200;
 const SNAPSHOT_LOG: u64 = 512 << 10;
 /// Bytes of a log segment.
 pub(super) const LOG_SEGMENT: u64 = 1 << 20;
+/// The consistency check runs all the time, so that any false alarm shows.
+const VERIFY_INTERVAL_MS: u64 = 1000;
 /// Extra time allowed per round for bootstrap, healing and checking.
 const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(400);
 /// Where the history of a round is written.
@@ -54,6 +56,7 @@ pub(super) async fn run(plan: &Plan, nemesis: &NemesisOptions, round: u64) -> Ro
         fake_wall: plan.kinds.contains(&Kind::Wall),
         // Half of the rounds also enable automatic rebalancing and replacement, with a short delay.
         replace_after: plan.seed.is_multiple_of(2).then_some(REPLACE_AFTER_MS),
+        verify_interval: Some(VERIFY_INTERVAL_MS),
         timeout: Some(plan.duration + OVERHEAD_TIMEOUT),
         keep: nemesis.keep.clone(),
         ..Options::default()
@@ -146,6 +149,13 @@ async fn run_and_check(
             entry.finding = Finding::Violation;
         }
         return Err(error);
+    }
+    let (_, node) = *cluster.endpoints().first().context("no node is running")?;
+    let checks = crate::admin::cluster(node).await?.consistency;
+    ensure!(checks.checked_ms.is_some(), "the consistency check has never completed: {checks:?}");
+    if checks.mismatches_total > 0 {
+        entry.finding = Finding::Violation;
+        bail!("the consistency check has raised an alarm: {checks:?}");
     }
     watch.verdict().inspect_err(|_| entry.finding = Finding::Violation)
 }
