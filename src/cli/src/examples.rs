@@ -73,6 +73,8 @@ const EXAMPLES: &[Example] = &[
     ("Show the log and the replicas of group 1", "quorate group show 1"),
     ("Add two groups", "quorate group add --count 2"),
     ("Remove group 4", "quorate group remove 4"),
+    ("Return to one group after shrinking the cluster", "quorate group merge"),
+    ("Add groups automatically again", "quorate group auto"),
     ("Add node 4 to group 1 while rebalancing is paused", "quorate group add-voter 1 4"),
     ("Remove node 2 from group 1 while rebalancing is paused", "quorate group remove-voter 1 2"),
     ("Make node 3 the leader of group 1", "quorate group transfer 1 3"),

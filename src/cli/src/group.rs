@@ -5,7 +5,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_cli_base::api_client::CliRequest;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Failure, Subject};
-use quorate_cli_base::output::{confirm, needs_confirmation};
+use quorate_cli_base::output::{confirm, confirm_unless, needs_confirmation};
 use quorate_cli_base::text_format::{Table, format_bytes, format_optional, ids};
 use quorate_cluster::limits::GROUPS_ADDED_MAX;
 use quorate_common::api_types::GroupView;
@@ -27,13 +27,13 @@ pub(crate) enum GroupCommand {
         /// The group
         group: GroupId,
     },
-    /// Add groups, and migrate a share of the slots to each; groups are then no longer added automatically
+    /// Add groups, and migrate a share of the slots to each; none is then added automatically until `group auto`
     Add {
         /// Number of groups to add
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_ADDED_MAX)))]
         count: u32,
     },
-    /// Migrate a group's slots to the other groups, and remove it; groups are then no longer added automatically
+    /// Migrate a group's slots to the other groups, and remove it; none is then added automatically until `group auto`
     Remove {
         /// The group
         group: GroupId,
@@ -41,6 +41,14 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Merge all groups into one, which is faster once every node stores every group
+    Merge {
+        /// Do not prompt for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Let the cluster add groups automatically again when it has more nodes than replicas
+    Auto,
     /// Add a voter to a group: the node joins as a learner, catches up, and is promoted
     AddVoter {
         /// The group
@@ -101,6 +109,19 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
             operation::run_with_progress(&mut session, start).await
         }
         GroupCommand::Remove { group, yes } => remove(session, group, yes).await,
+        GroupCommand::Merge { yes } => {
+            confirm_unless(
+                yes,
+                "All slots will be migrated to one group, and the other groups will be removed.",
+            )?;
+            let start = OperationStart::post("/v1/cluster/merge", json!({}), Subject::Cluster);
+            operation::run_with_progress(&mut session, start).await
+        }
+        GroupCommand::Auto => {
+            let request = CliRequest::new(Method::PUT, "/v1/cluster/rebalance", Subject::Cluster);
+            change(session, request.json(&json!({ "adds_groups": true })), "groups are added automatically")
+                .await
+        }
         GroupCommand::AddVoter { group, node } => {
             let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
             operation::run_with_progress(

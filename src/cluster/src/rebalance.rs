@@ -514,12 +514,13 @@ impl Rebalancer {
                 if let Some(paused) = settings.paused {
                     (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
                 }
-                let (paused, replication_factor) =
-                    (Some(!metadata.rebalances), Some(metadata.replication_factor));
-                Ok(MetadataChange::write_if(
-                    *metadata != before,
-                    RebalanceSettings { paused, replication_factor },
-                ))
+                metadata.adds_groups = settings.adds_groups.unwrap_or(metadata.adds_groups);
+                let now = RebalanceSettings {
+                    paused: Some(!metadata.rebalances),
+                    replication_factor: Some(metadata.replication_factor),
+                    adds_groups: Some(metadata.adds_groups),
+                };
+                Ok(MetadataChange::write_if(*metadata != before, now))
             })
             .await
     }

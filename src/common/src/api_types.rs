@@ -598,7 +598,7 @@ pub struct Operation {
     /// The operation id.
     pub id: String,
     /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`, `add-groups`,
-    /// `remove-group`, `move-slots`, `verify`.
+    /// `remove-group`, `merge-groups`, `move-slots`, `verify`.
     pub kind: String,
     /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
@@ -632,7 +632,7 @@ pub struct Operation {
 }
 
 /// The body of `PUT /v1/cluster/rebalance`. A request changes the fields that it has; the response has both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceSettings {
@@ -641,6 +641,8 @@ pub struct RebalanceSettings {
     /// The target number of voters of each data group, at most the number of nodes.
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub replication_factor: Option<usize>,
+    /// Whether groups are added automatically when there are more nodes than replicas.
+    pub adds_groups: Option<bool>,
 }
 
 /// The status of automatic rebalancing: the response to `GET /v1/cluster/rebalance`.

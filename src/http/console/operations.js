@@ -8,7 +8,7 @@ import { table } from './table.js';
 import { transferCell } from './transfers.js';
 
 const MARKS = { running: '… running', done: '✓ done', failed: '▲ failed' };
-const MOVES_SLOTS = ['move-slots', 'add-groups', 'split-group', 'remove-group'];
+const MOVES_SLOTS = ['move-slots', 'add-groups', 'merge-groups', 'remove-group'];
 
 function about({ group, node }) {
   const parts = [group !== null && format.groupName(group), node !== null && `node ${node}`];

@@ -132,6 +132,7 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster/nodes", get(cluster::nodes).post(cluster::add_node))
         .route("/v1/cluster/nodes/{node}", put(cluster::drain_node).delete(cluster::remove_node))
         .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::configure_rebalancing))
+        .route("/v1/cluster/merge", post(groups::merge_groups))
         .route("/v1/cluster/slots", post(groups::move_slots))
         .route("/v1/cluster/groups", get(groups::list).post(groups::add_groups))
         .route("/v1/cluster/groups/{group}", get(groups::show).delete(groups::remove_group))

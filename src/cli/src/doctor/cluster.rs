@@ -36,6 +36,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         leaders(cluster),
         quorum(cluster),
         consistency(cluster, has_verified),
+        surplus_groups(cluster),
         disk(cluster),
         memory(cluster),
         planned(cluster, groups),
@@ -213,6 +214,17 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     } else {
         needing_quorum(cluster, "run `quorate rebalance`, which adds the missing replicas and waits for them")
     }
+}
+
+/// Several groups may be intended, so this is only advice.
+fn surplus_groups(cluster: &ClusterView) -> Vec<Finding> {
+    let groups = cluster.groups.iter().filter(|group| group.id != 0).count();
+    if groups <= 1 || cluster.nodes.len() > cluster.replication_factor {
+        return Vec::new();
+    }
+    let advice = needing_quorum(cluster, "run: quorate group merge");
+    Check::new("groups")
+        .or_passed(format!("every node stores all {groups} groups; for faster multi-key writes, {advice}"))
 }
 
 fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {

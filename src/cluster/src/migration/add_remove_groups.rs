@@ -27,7 +27,7 @@ use crate::membership::is_transient;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
-    /// Starts adding groups and migrating a share of the slots to each. From then on, the rebalancer adds none.
+    /// Starts adding groups and migrating a share of the slots to each. The rebalancer then adds none, until it is told to.
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
@@ -170,7 +170,7 @@ impl Migration {
         }
     }
 
-    /// Starts removing a group. Its slots migrate to the remaining groups. From then on, the rebalancer adds none.
+    /// Starts removing a group. Its slots migrate to the remaining groups. The rebalancer then adds none, until it is told to.
     pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&group) {
@@ -187,19 +187,48 @@ impl Migration {
         self.record_migration_start(&operation).await?;
         let migration = self.clone();
         let started = operation.clone();
-        self.operations
-            .spawn(&operation, async move { migration.empty_and_close(&started, &metadata, group).await });
+        self.operations.spawn(&operation, async move {
+            migration.empty_and_close(&started, &metadata, group, ClusterMetadata::groups_with_slots).await
+        });
         Ok(operation)
     }
 
+    /// Starts migrating all slots to the group that has the most, and removing the other groups. Each key moves at most
+    /// once. Whether the rebalancer adds groups later does not change.
+    pub async fn merge_groups(self: &Arc<Self>) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await?;
+        let nodes = metadata.nodes.keys().filter(|node| !metadata.drained.contains(node)).count();
+        let factor = metadata.replication_factor;
+        if nodes > factor {
+            return Err(conflict(format!(
+                "one group would use only {factor} of the {nodes} nodes, and its keys might not fit; remove nodes first, \
+                 or remove single groups"
+            )));
+        }
+        let table = metadata.table();
+        let kept = metadata.groups.keys().copied().rev().max_by_key(|&group| table.slots_of(group).len());
+        let operation = self.operations.create("merge-groups", kept, None);
+        self.record_migration_start(&operation).await?;
+        let (migration, started) = (self.clone(), operation.clone());
+        self.operations.spawn(&operation, async move {
+            for &group in metadata.groups.keys().filter(|&&group| Some(group) != kept) {
+                migration.empty_and_close(&started, &metadata, group, |_| kept.into_iter().collect()).await?;
+            }
+            Ok(())
+        });
+        Ok(operation)
+    }
+
+    /// Spreads all slots over the `owners` other than `group`, and removes it.
     async fn empty_and_close(
         &self,
         operation: &Operation,
         metadata: &ClusterMetadata,
         group: GroupId,
+        owners: impl Fn(&ClusterMetadata) -> BTreeSet<GroupId>,
     ) -> Result<()> {
         let others = |metadata: &ClusterMetadata| {
-            let mut others = metadata.groups_with_slots();
+            let mut others = owners(metadata);
             others.remove(&group);
             metadata.table().balanced_among(&others)
         };

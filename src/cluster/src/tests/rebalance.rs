@@ -132,7 +132,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     assert_eq!(metadata(node).table().slots_of(1).len(), usize::from(SLOTS));
     let plan = node.rebalancer().status(None).await.unwrap().next;
     assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
-    let resume = RebalanceSettings { paused: Some(false), replication_factor: None };
+    let resume = RebalanceSettings { paused: Some(false), ..RebalanceSettings::default() };
     node.rebalancer().configure(resume).await.unwrap();
     until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
         .await;

@@ -101,6 +101,12 @@ pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) 
     admin.operation_response(&app.node, operation).await
 }
 
+pub(crate) async fn merge_groups(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
+    let operation = admin.with_deadline(app.node.migration().merge_groups()).await?;
+    admin.operation_response(&app.node, operation).await
+}
+
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let MoveSlotsBody { first, last, to } = request_body::read_object(&app, request, admin.deadline).await?;

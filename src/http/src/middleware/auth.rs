@@ -78,6 +78,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     ("/v1/cluster/nodes", &["GET", "HEAD", "POST"], RouteAccess::Admin),
     ("/v1/cluster/nodes/{node}", &["PUT", "DELETE"], RouteAccess::Admin),
     ("/v1/cluster/rebalance", &["GET", "HEAD", "PUT"], RouteAccess::Admin),
+    ("/v1/cluster/merge", &["POST"], RouteAccess::Admin),
     ("/v1/cluster/slots", &["POST"], RouteAccess::Admin),
     ("/v1/cluster/groups", &["GET", "HEAD", "POST"], RouteAccess::Admin),
     ("/v1/cluster/groups/{group}", &["GET", "HEAD", "DELETE"], RouteAccess::Admin),

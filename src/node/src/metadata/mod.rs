@@ -28,7 +28,7 @@ use crate::metadata::backup_schedule::BackupSchedule;
 use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
-pub const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
+pub const SLOT_MIGRATION_KINDS: [&str; 4] = ["move-slots", "add-groups", "remove-group", "merge-groups"];
 
 const REPLICA_ADDITION_KINDS: [&str; 2] = ["add-voter", "add-learner"];
 

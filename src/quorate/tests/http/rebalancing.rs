@@ -68,3 +68,27 @@ async fn changes_that_would_be_undone_are_refused_until_rebalancing_is_paused() 
     client.post(slots, all_slots).await.json(200);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_are_merged_and_can_grow_again() {
+    let mut cluster = Cluster::single_with(|config| {
+        (config.groups, config.replication_factor, config.replace_after) = (3, 1, 2_000);
+    })
+    .await;
+    let client = cluster.client(0);
+    for key in 0..20 {
+        client.put(&format!("/v1/kv/default/{key}"), r#"{"value":1}"#).await.json(201);
+    }
+    client.post("/v1/cluster/merge?wait=30s", "").await.json(200);
+    let groups = client.get("/v1/cluster/groups").await.json(200)["groups"].take();
+    assert!(groups[1]["slots"] == 16_384 && groups[1]["keys"] == 20 && groups[2].is_null(), "{groups}");
+
+    assert_eq!(client.put(REBALANCE, r#"{"paused":false}"#).await.json(200)["adds_groups"], false);
+    assert_eq!(client.put(REBALANCE, r#"{"adds_groups":true}"#).await.json(200)["adds_groups"], true);
+    cluster.join().await;
+    let client = cluster.client(0);
+    client.post("/v1/cluster/merge", "").await.not_applied(409, "conflict");
+    let added = async || client.get("/v1/cluster").await.json(200)["groups"][2]["id"].as_u64();
+    assert_eq!(eventually("a group is added", added).await, 4);
+    cluster.stop().await;
+}

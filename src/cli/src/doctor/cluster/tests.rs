@@ -228,3 +228,14 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
     );
     assert_eq!(hint(1, "quorum"), "do not stop nodes 1,2; start or replace node 3");
 }
+
+#[test]
+fn merging_is_advised_only_if_every_node_stores_several_groups() {
+    let is_advised = |groups, nodes| {
+        let findings = findings_after(|c, g| {
+            (*g, c.nodes) = ((0..=groups).map(group).collect(), (1..=nodes).map(node).collect());
+        });
+        findings.iter().any(|finding| finding.ok && finding.detail.ends_with("quorate group merge"))
+    };
+    assert_eq!([is_advised(3, 3), is_advised(1, 3), is_advised(4, 4)], [true, false, false]);
+}

@@ -56,6 +56,10 @@ fn slots(document: &mut Document) {
         .errors(&[UnknownGroup]);
     let remove = long_running(document, remove);
     document.add("delete", "/v1/cluster/groups/{group}", remove);
+    let merge = admin(TAG, "mergeGroups", "Migrate all slots to one group and remove the others")
+        .description("Refused if the cluster has more nodes than its replication factor.");
+    let merge = long_running(document, merge);
+    document.add("post", "/v1/cluster/merge", merge);
     let moves = admin(TAG, "moveSlots", "Migrate slots and their keys to a group")
         .description(
             "The keys stay available during the migration. Unless rebalancing is paused, a migration that \
