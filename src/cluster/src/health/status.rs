@@ -260,29 +260,31 @@ impl Status {
         if !has_predecessor && !(self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
             return None;
         }
-        let hosts = metadata
-            .nodes
-            .keys()
-            .filter(|&&node| !metadata.drained.contains(&node) && self.storage.is_alive(node));
-        let required = metadata.replication_factor.min(hosts.count());
-        let lacks_replicas =
-            |nodes: &BTreeSet<NodeId>| nodes.difference(&metadata.replaced).count() < required;
+        // A member counts even if it seems down, because a starting node has not reached its peers yet.
+        let lacks_replicas = |members: &BTreeSet<NodeId>, wanted: usize| {
+            let is_host = |node: &&NodeId| {
+                !metadata.drained.contains(node) && (members.contains(node) || self.storage.is_alive(**node))
+            };
+            members.difference(&metadata.replaced).count()
+                < wanted.min(metadata.nodes.keys().filter(is_host).count())
+        };
+        let factor = metadata.replication_factor;
         let owns_slots = |group: GroupId| metadata.slots.iter().any(|range| range.group == group);
         let mut lacking: Vec<GroupId> = metadata
             .groups
             .iter()
-            .filter(|(group, nodes)| lacks_replicas(nodes) && owns_slots(**group))
+            .filter(|(group, nodes)| lacks_replicas(nodes, factor) && owns_slots(**group))
             .map(|(&group, _)| group)
             .collect();
         let meta_voters =
             self.storage.replicas.get(META_GROUP).map(|meta| meta.status().voters()).unwrap_or_default();
-        if meta_voters.difference(&metadata.replaced).count() < required.min(META_VOTERS_TARGET) {
+        if lacks_replicas(&meta_voters, factor.min(META_VOTERS_TARGET)) {
             lacking.insert(0, META_GROUP);
         }
         let paused =
             if metadata.rebalances { "" } else { "; rebalancing is paused, so run `quorate rebalance`" };
         (!lacking.is_empty())
-            .then(|| format!("waiting for {} to have {required} voters{paused}", named("group", &lacking)))
+            .then(|| format!("waiting for the missing voters of {}{paused}", named("group", &lacking)))
     }
 
     /// Returns whether this node can serve, with the result of each check.
