@@ -128,8 +128,8 @@ impl Node {
     /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails individually.
     ///
     /// They use the stronger of `weakest` and each namespace's replication mode. With `async`, an unconditional set returns
-    /// only `Reply::Done`. If no command returns stored data, [`Order::Pipeline`] is relaxed when none is in a `sync`
-    /// namespace or `ordered-pipelines` is off.
+    /// only `Reply::Done`. [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data
+    /// or is in a `sync` namespace.
     pub async fn write_pipeline(
         &self,
         writes: &[Command],
@@ -167,8 +167,8 @@ impl Node {
         self.count_reads(&reads, found)
     }
 
-    /// Executes the reads of a pipeline. Unless they are `local`, they appear to execute in order, even across groups.
-    /// To limit memory use and time, they may stop after the first `required`.
+    /// Executes the reads of a pipeline. Unless they are `local` or `ordered-pipelines` is off, they appear to execute in
+    /// order, even across groups. To limit memory use and time, they may stop after the first `required`.
     pub async fn read_pipeline(
         &self,
         reads: &[Read],
@@ -179,7 +179,10 @@ impl Node {
             return Completed { results: vec![Err(error); reads.len()], stop: None };
         }
         let reader = &self.inner.requests.reader;
-        let found = if reads.len() == 1 || reads.iter().any(|read| read.consistency == Consistency::Local) {
+        let is_unordered = reads.len() == 1
+            || !self.config().ordered_pipelines
+            || reads.iter().any(|read| read.consistency == Consistency::Local);
+        let found = if is_unordered {
             reader.read_at_least(reads, required, deadline).await
         } else {
             reader.read_pipeline(reads, required, deadline).await

@@ -226,3 +226,35 @@ async fn many_cross_group_writes_share_their_entries_in_an_unordered_pipeline() 
     assert!(used < WRITES as u64, "{used}");
     assert_eq!(counter(node, &keys[1]).await, WRITES);
 }
+
+#[tokio::test]
+async fn unordered_pipeline_with_reads_takes_one_entry_in_each_group() {
+    let single = SingleNode::with(|config| config.ordered_pipelines = false).await;
+    let node = &single.node;
+    let keys = one_of_each_group(node);
+    let entries = || -> u64 {
+        single.control().storage.data_groups().filter_map(|group| group.status().view(false).applied).sum()
+    };
+    let steps = [get, incr, get, incr, get];
+    let commands: Vec<Command> = steps.iter().flat_map(|step| keys.iter().map(step)).collect();
+    // A group's first write waits for its election.
+    replies(node, &keys.iter().map(incr).collect::<Vec<_>>()).await;
+    let before = entries();
+    let described: Vec<String> = replies(node, &commands).await.iter().map(describe).collect();
+    assert_eq!(described.join(" "), "1 1 1 ok ok ok 2 2 2 ok ok ok 3 3 3");
+    assert_eq!(entries() - before, keys.len() as u64);
+}
+
+#[tokio::test]
+async fn large_replies_do_not_interrupt_an_unordered_pipeline() {
+    const READS: usize = 40;
+    let single = SingleNode::with(|config| config.ordered_pipelines = false).await;
+    let keys = one_of_each_group(&single.node);
+    let mut commands = vec![set(&keys[0], vec![7; 1 << 20])];
+    commands.extend(vec![get(&keys[0]); READS]);
+    commands.push(incr(&keys[1]));
+    let results = pipeline(&single.node, &commands).await;
+    assert_eq!(results.iter().flatten().count(), commands.len());
+    assert!(results.iter().flatten().map(|ok| ok.reply.data_bytes()).sum::<usize>() >= READS << 20);
+    assert_eq!(counter(&single.node, &keys[1]).await, 1);
+}

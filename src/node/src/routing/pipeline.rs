@@ -3,13 +3,16 @@
 //! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment is one
 //! proposal if its keys are in one group, and otherwise one cross-group transaction.
 
+use std::collections::BTreeMap;
 use std::convert::identity;
 use std::ops::Range;
 use std::slice;
 
+use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
+use quorate_common::client_memory::current_client_buffer;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_state::command::{Access, Command, Growth, Reply};
@@ -21,6 +24,7 @@ use super::router::should_reroute;
 use super::write::{WriteResults, after_unknown_outcome, group_of_command};
 use crate::limits::{PIPELINE_TIME_SLICE, PIPELINE_UNORDERED_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
+use crate::txn::after_progress;
 use crate::{Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
@@ -46,6 +50,9 @@ impl Requests {
         let is_unordered = order == Order::PerGroup || !is_single && self.may_reorder(writes);
         let mut results = if is_unordered || mutant!(ReorderPipeline) {
             self.write_many(writes, weakest, deadline).await
+        } else if !is_single && let Some(shares) = self.independent_shares(writes) {
+            let results = Box::pin(self.write_shares(writes, shares, deadline)).await;
+            return Completed { results, stop: None };
         } else {
             // A group holds back the commands after a retried one only within a proposal, which `async` writes lack.
             let weakest = if is_single { weakest } else { weakest.min(ReplicationMode::SemiSync) };
@@ -106,9 +113,66 @@ impl Requests {
         results.into_iter().map_while(identity).collect()
     }
 
-    /// Returns whether the writes may go to their groups concurrently. Commands that return stored data always keep
-    /// their position. Otherwise two clients that each write one key and then read the other's could both miss, and
-    /// large replies could interrupt the pipeline at a different command in each group.
+    /// Returns the indexes of each group's commands, if `ordered-pipelines` is off and no command spans groups.
+    fn independent_shares(&self, writes: &[Command]) -> Option<Vec<Vec<usize>>> {
+        if self.router.storage.config().ordered_pipelines {
+            return None;
+        }
+        let metadata = self.router.metadata()?;
+        let mut shares: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        for (index, write) in writes.iter().enumerate() {
+            shares.entry(group_of_command(&metadata, write).ok()??).or_default().push(index);
+        }
+        (shares.len() > 1).then(|| shares.into_values().collect())
+    }
+
+    /// Executes each share as a pipeline of its own, all concurrently.
+    async fn write_shares(
+        &self,
+        writes: &[Command],
+        shares: Vec<Vec<usize>>,
+        deadline: Instant,
+    ) -> Vec<Result<WriteOk>> {
+        let pipelines = shares.iter().map(|share| {
+            self.write_to_end(share.iter().map(|&index| writes[index].clone()).collect(), deadline)
+        });
+        let results = join_all(pipelines).await.into_iter().flatten();
+        let mut results: Vec<_> = shares.into_iter().flatten().zip(results).collect();
+        results.sort_by_key(|(index, _)| *index);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Executes all commands in order. The client cannot resume after a limit, because later commands of its pipeline have
+    /// taken effect in other groups. The replies therefore count towards its memory, like the output buffer in Redis.
+    async fn write_to_end(&self, writes: Vec<Command>, mut deadline: Instant) -> Vec<Result<WriteOk>> {
+        let (mut results, mut count) = (Vec::with_capacity(writes.len()), writes.len());
+        let mut charge = current_client_buffer();
+        while results.len() < writes.len() {
+            let next = &writes[results.len()..writes.len().min(results.len() + count)];
+            let mut done = self.write_segments(next, ReplicationMode::SemiSync, deadline).await;
+            let refused = first_refused_for_others(next, &done).filter(|_| next.len() > 1);
+            done.truncate(refused.unwrap_or(done.len()));
+            count = if refused.is_some() { 1 } else { writes.len().min(2 * count) };
+            if let Some(charge) = &mut charge {
+                charge.set(
+                    charge.bytes() + done.iter().flatten().map(|ok| ok.reply.data_bytes()).sum::<usize>(),
+                );
+            }
+            if done.iter().any(Result::is_ok) {
+                deadline = after_progress(deadline);
+            }
+            let is_unknown = |error: &Error| error.outcome == Some(Outcome::Unknown);
+            let must_stop = done.iter().any(|result| result.as_ref().is_err_and(is_unknown));
+            results.append(&mut done);
+            if must_stop {
+                results.resize(writes.len(), Err(after_unknown_outcome()));
+            }
+        }
+        results
+    }
+
+    /// Returns whether the writes may go to their groups as one unordered batch. Commands that return stored data cannot,
+    /// because large replies would interrupt it at a different command in each group.
     fn may_reorder(&self, writes: &[Command]) -> bool {
         let is_exempt = |metadata: &ClusterMetadata| {
             let mut keys = writes.iter().flat_map(Command::keys);

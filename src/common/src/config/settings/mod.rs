@@ -142,7 +142,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "ordered-pipelines",
         value: "yes|no",
         default: Some("yes"),
-        help: "Whether pipelined writes to different groups become visible in order, as in Redis; no is faster \
+        help: "Whether pipelined commands for different groups take effect in order, as in Redis; no is faster \
              with several groups",
         apply: |s, t| assign(&mut s.node.ordered_pipelines, yes_no(t)),
     },
