@@ -61,7 +61,8 @@ async fn request_id_is_logged_on_every_node_involved() {
 
     let mut redis = Redis::connect(leader.resp).await;
     assert_eq!(redis.call("SET b secret-value").await, "+OK");
-    let id = logged_ids(&leader).into_iter().find(|id| id.starts_with("resp-")).unwrap();
+    let resp_id = async || logged_ids(&leader).into_iter().find(|id| id.starts_with("resp-"));
+    let id = eventually("the command is logged", resp_id).await;
     let within: &[&str] = &["request", "propose"];
     logs(&leader, &id, &[("route", &["request"]), ("batch", within), ("apply", within)]).await;
     for line in [leader.log(), other.log()].concat() {
