@@ -84,9 +84,7 @@ impl Plan {
         let load = Load::fill(ports.iter().map(|(_, port)| *port).collect(), self, out).await?;
         if self.measures {
             let (pid, victim) = (cluster.pid(victim)?, cluster.http(victim)?);
-            // The request may time out, while the snapshot goes on.
-            let snapshot = async { tokio::join!(next_snapshot(victim), admin::snapshot(victim, GROUP)).0 };
-            load.phase("snapshot", snapshot, out).await?;
+            load.phase("snapshot", take_snapshot(victim), out).await?;
             let written = disk_writes(pid)?;
             let bytes = load.phase("snapshot cycle", next_snapshot(victim), out).await?;
             writeln!(out, "write amplification: {:.2}", (disk_writes(pid)? - written) as f64 / bytes as f64)?;
@@ -147,6 +145,17 @@ async fn restart(cluster: &mut Cluster, id: u64) -> anyhow::Result<()> {
         .await
         .is_ok_and(|got| got.status.is_success())
     {
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Returns once a snapshot has everything that is applied now. One that is running already must end first.
+async fn take_snapshot(node: SocketAddr) -> anyhow::Result<()> {
+    let applied = admin::vote(node, GROUP).await?.applied;
+    // The request may time out, while the snapshot goes on.
+    let _ = admin::snapshot(node, GROUP).await;
+    while admin::vote(node, GROUP).await?.snapshot < applied {
         sleep(POLL).await;
     }
     Ok(())
