@@ -148,10 +148,12 @@ pub(crate) enum AdminRequest {
 pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
 
 /// What the responding node can provide.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Resources {
     pub(crate) is_disk_full: bool,
     pub(crate) capacity: Capacity,
+    /// The memory that each of its data groups uses, in bytes.
+    pub(crate) group_bytes: Vec<(GroupId, u64)>,
 }
 
 /// A group that the responding node leads.

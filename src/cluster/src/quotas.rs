@@ -37,7 +37,8 @@ impl Quotas {
             let memory_max = self.requests.writer.admission.memory_limits();
             let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
-            let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();
+            let used = self.requests.writer.admission.group_bytes.lock().clone();
+            let quotas = shares.map(|shares| shares.local_quotas(&groups, used)).unwrap_or_default();
             let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
                 // Under constant writes a group never finishes evicting, and must not block the others.
                 let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(quotas)).await;

@@ -2,7 +2,8 @@
 //!
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
 //! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
-//! share reduces the quotas of the others (`adjust_to_usage`).
+//! share reduces the quotas of the others (`adjust_to_usage`). While its nodes have free memory, a group may
+//! also exceed its share (`Shares::borrowed_quota`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,9 @@ use crate::metadata::ClusterMetadata;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
+
+/// One part in this many of a node's memory for keys is never lent to a group, so that the others can grow until the next round.
+const UNLENT_DIVISOR: u64 = 8;
 
 /// The data for computing each group's share of the cluster's memory.
 pub struct Shares<'a> {
@@ -43,16 +47,33 @@ impl<'a> Shares<'a> {
         Self { metadata, slots, nodes }
     }
 
-    /// Returns the quotas of this node's groups, adjusted to the memory that they use.
-    pub fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
+    /// Returns the quotas of this node's groups, adjusted to the memory that they use. `used` has the bytes of the groups on
+    /// other nodes, as last reported.
+    pub fn local_quotas(
+        &self,
+        groups: &[Arc<Group>],
+        mut used: BTreeMap<GroupId, u64>,
+    ) -> Vec<(Arc<Group>, GroupQuotas)> {
+        used.extend(groups.iter().map(|group| (group.id(), group.quotas().memory_bytes())));
         let mut all: Vec<_> =
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
-        let usage: Vec<_> =
-            all.iter().map(|(group, quotas)| (quotas.bytes_max, group.quotas().memory_bytes())).collect();
-        for ((_, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage)) {
-            quotas.bytes_max = bytes_max;
+        let usage: Vec<_> = all.iter().map(|(group, quotas)| (quotas.bytes_max, used[&group.id()])).collect();
+        for ((group, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage)) {
+            quotas.bytes_max = bytes_max.max(self.borrowed_quota(group.id(), &used));
         }
         all
+    }
+
+    /// Returns what the other groups leave on the fullest node of this group. It shrinks as they grow.
+    fn borrowed_quota(&self, group: GroupId, used: &BTreeMap<GroupId, u64>) -> u64 {
+        let left_on = |node: &NodeId| {
+            let (max, _) = self.nodes.get(node)?;
+            let others =
+                self.metadata.groups.iter().filter(|(id, nodes)| **id != group && nodes.contains(node));
+            let taken: u64 = others.filter_map(|(id, _)| used.get(id)).sum();
+            Some((max - max / UNLENT_DIVISOR).saturating_sub(taken))
+        };
+        self.metadata.groups.get(&group).into_iter().flatten().filter_map(left_on).min().unwrap_or(0)
     }
 
     /// Returns a group's quotas, or `None` if it has no slots or the limits of its nodes are unknown.
@@ -161,6 +182,19 @@ mod tests {
         assert_eq!(quotas([1000, 200]), [1000, 1000]);
         assert_eq!(quotas([1600, 200]), [1000, 300]);
         assert_eq!(quotas([1900, 500]), [1000, 300]);
+    }
+
+    #[test]
+    fn group_borrows_what_is_free_on_its_fullest_node() {
+        let metadata = bootstrap(4, 4).initial_metadata();
+        let shares = Shares::of(&metadata, &(1..=4).map(|node| (node, 1 << 30)).collect());
+        let lent = keys_bytes_max(1 << 30) - keys_bytes_max(1 << 30) / UNLENT_DIVISOR;
+        let quota = |used: [u64; 4]| shares.borrowed_quota(1, &(1..).zip(used).collect());
+        // Each node of group 1 has two of the other three.
+        assert_eq!(
+            [quota([9, 0, 0, 0]), quota([9, 10, 20, 30]), quota([9, 0, 1 << 30, 0])],
+            [lent, lent - 50, 0]
+        );
     }
 
     #[test]

@@ -39,6 +39,11 @@ impl NodeMonitor {
         Resources {
             is_disk_full: self.storage.is_disk_full(),
             capacity: Capacity::of(&self.storage.own_config),
+            group_bytes: self
+                .storage
+                .data_groups()
+                .map(|group| (group.id(), group.quotas().memory_bytes()))
+                .collect(),
         }
     }
 
@@ -57,6 +62,10 @@ impl NodeMonitor {
             *admission.full_peers.lock() =
                 seen.iter().filter(|(_, own)| own.is_disk_full).map(|(&node, _)| node).collect();
             admission.capacities.lock().extend(seen.iter().map(|(&node, own)| (node, own.capacity)));
+            // A replica that is still receiving its snapshot reports less than it will use.
+            let mut group_bytes: Vec<_> = seen.into_values().flat_map(|own| own.group_bytes).collect();
+            group_bytes.sort_unstable();
+            admission.group_bytes.lock().extend(group_bytes);
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;
         }
     }

@@ -39,6 +39,8 @@ pub struct Admission {
     pub full_peers: Mutex<BTreeSet<NodeId>>,
     /// The capacities of the other nodes, as last polled.
     pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
+    /// The memory that the groups on other nodes use, in bytes, as last polled.
+    pub group_bytes: Mutex<BTreeMap<GroupId, u64>>,
     /// The rate limits of the namespaces.
     pub rates: RateLimiter<NamespaceId>,
 }
@@ -49,6 +51,7 @@ impl Admission {
             router,
             full_peers: Mutex::default(),
             capacities: Mutex::default(),
+            group_bytes: Mutex::default(),
             rates: RateLimiter::default(),
         }
     }
