@@ -13,6 +13,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::usage::disk_writes;
 use super::{POLL, Plan};
 
 const CLIENTS: u64 = 16;
@@ -105,6 +106,23 @@ impl Load {
         Ok(bytes)
     }
 
+    /// Runs a phase from the end of one snapshot to the end of the next. Prints what each of the `servers` writes to disk for each
+    /// byte of a value.
+    pub(super) async fn cycle(
+        &self,
+        servers: u64,
+        next_snapshot: impl Future<Output = anyhow::Result<()>>,
+        out: &mut impl Write,
+    ) -> anyhow::Result<()> {
+        let before = disk_writes()?;
+        let bytes = self.phase("snapshot cycle", next_snapshot, out).await?;
+        Ok(writeln!(
+            out,
+            "write amplification: {:.2}",
+            (disk_writes()? - before) as f64 / (servers * bytes) as f64
+        )?)
+    }
+
     /// Stops the clients. Fails if any has seen an error.
     pub(super) async fn finish(self) -> anyhow::Result<()> {
         self.shared.is_over.store(true, Ordering::Relaxed);
@@ -118,7 +136,7 @@ impl Shared {
     }
 }
 
-/// Runs until the load is over. It goes on after an error, because the phases need its writes, and returns the first.
+/// Runs until the load is over. It continues after an error, because the phases need its writes, and returns the first.
 async fn client(number: u64, port: SocketAddr, shared: Arc<Shared>) -> anyhow::Result<()> {
     let mut connection = Connection::connect(port).await?;
     let (mut random, mut due, mut result) = (StdRng::seed_from_u64(number), None, Ok(()));

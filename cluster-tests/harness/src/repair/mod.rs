@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use self::load::Load;
-use self::usage::{DiskMonitor, disk_writes};
+use self::usage::DiskMonitor;
 use crate::cluster::{Cluster, Options, with_cluster};
 use crate::memory::{memory_usage, resident_max};
 use crate::workload::Protocol;
@@ -83,11 +83,10 @@ impl Plan {
         let disks = DiskMonitor::start(cluster.ids().into_iter().map(|id| cluster.data_dir(id)).collect());
         let load = Load::fill(ports.iter().map(|(_, port)| *port).collect(), self, out).await?;
         if self.measures {
-            let (pid, victim) = (cluster.pid(victim)?, cluster.http(victim)?);
+            let victim = cluster.http(victim)?;
+            next_snapshot(victim).await?;
+            load.cycle(3, next_snapshot(victim), out).await?;
             load.phase("snapshot", take_snapshot(victim), out).await?;
-            let written = disk_writes(pid)?;
-            let bytes = load.phase("snapshot cycle", next_snapshot(victim), out).await?;
-            writeln!(out, "write amplification: {:.2}", (disk_writes(pid)? - written) as f64 / bytes as f64)?;
         }
 
         let mut resident_peak = memory_usage(cluster.pid(victim)?)?.peak;
@@ -153,7 +152,7 @@ async fn restart(cluster: &mut Cluster, id: u64) -> anyhow::Result<()> {
 /// Returns once a snapshot has everything that is applied now. One that is running already must end first.
 async fn take_snapshot(node: SocketAddr) -> anyhow::Result<()> {
     let applied = admin::vote(node, GROUP).await?.applied;
-    // The request may time out, while the snapshot goes on.
+    // The request may time out, while the snapshot continues.
     let _ = admin::snapshot(node, GROUP).await;
     while admin::vote(node, GROUP).await?.snapshot < applied {
         sleep(POLL).await;

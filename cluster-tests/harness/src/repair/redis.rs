@@ -11,7 +11,7 @@ use quorate_test_resp::{Connection, Value};
 use tokio::time::sleep;
 
 use super::load::{Load, info};
-use super::usage::{DiskMonitor, disk_writes};
+use super::usage::DiskMonitor;
 use super::{POLL, Plan};
 use crate::memory::memory_usage;
 use crate::ports;
@@ -32,9 +32,7 @@ pub(super) async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()>
     let reply = Connection::connect(primary).await?.request(&["BGREWRITEAOF"]).await?;
     ensure!(matches!(reply, Value::Simple(_)), "BGREWRITEAOF: {reply}");
     load.phase("snapshot", rewrites(primary, 0), out).await?;
-    let written = disk_writes(server.id())?;
-    let bytes = load.phase("snapshot cycle", rewrites(primary, 1), out).await?;
-    writeln!(out, "write amplification: {:.2}", (disk_writes(server.id())? - written) as f64 / bytes as f64)?;
+    load.cycle(2, rewrites(primary, 1), out).await?;
 
     follower.kill()?;
     std::fs::remove_dir_all(&replica_dir)?;
