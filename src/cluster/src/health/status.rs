@@ -131,10 +131,12 @@ impl Status {
 
     /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
     pub(crate) fn evicts(&self) -> bool {
+        // A learner has no quotas yet, and applies the evictions of its leader.
+        let is_learner = |group: &Group| !group.status().voters().contains(&self.storage.id);
         self.metadata
             .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
-            && self.storage.data_groups().any(|group| group.quotas().can_evict())
+            && self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group))
     }
 
     /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.
@@ -257,7 +259,7 @@ impl Status {
         };
         // The predecessor stays in the metadata until the repair has ended, so this also holds after a restart.
         let has_predecessor = metadata.replaced.iter().any(is_predecessor);
-        if !has_predecessor && !(self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
+        if !(has_predecessor || self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
             return None;
         }
         // A member counts even if it seems down, because a starting node has not reached its peers yet.
