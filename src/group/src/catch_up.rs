@@ -2,7 +2,7 @@
 //! (`docs/decisions/repair.md`).
 //!
 //! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A voter that merely lags
-//! slows nobody.
+//! slows no client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,9 @@ use quorate_common::api_types::{GroupView, ReplicaView, Transfer, TransferPhase}
 use quorate_wal::GroupStats;
 use tokio::time::Instant;
 
-use crate::limits::{CAUGHT_UP_INTERVALS, CAUGHT_UP_LAG, LOG_ROOM_TIME_MIN, PACE_WINDOW, WRITE_LIMIT_MIN};
+use crate::limits::{
+    CAUGHT_UP_INTERVALS, CAUGHT_UP_LAG, LOG_HEADROOM_TIME_MIN, PACE_WINDOW, WRITE_LIMIT_MIN,
+};
 use crate::propose::throttle::WriteThrottle;
 use crate::snapshot::transfer_pin::{OutgoingSnapshot, StreamProgress};
 
@@ -50,8 +52,8 @@ impl CatchUps {
         Some(Transfer { write_limit, ..catch_up.transfer() })
     }
 
-    /// Ends an interval. The log may still grow by `room_bytes`.
-    pub(crate) fn pace(&self, view: &GroupView, log: &GroupStats, room_bytes: u64) {
+    /// Ends an interval. The log may still grow by `headroom_bytes`.
+    pub(crate) fn pace(&self, view: &GroupView, log: &GroupStats, headroom_bytes: u64) {
         let mut applied = self.applied.lock();
         if applied.len() == CAUGHT_UP_INTERVALS {
             applied.pop_front();
@@ -71,7 +73,7 @@ impl CatchUps {
             let mut catch_up = before.remove(&node).unwrap_or_default();
             catch_up.record(Instant::now(), stream, replica, log.bytes / log.entries.max(1));
             let is_repair = self.outgoing.is_pinned_for(node) || view.summary.learners.contains(&node);
-            catch_up.write_limit = is_repair.then(|| catch_up.next_write_limit(room_bytes));
+            catch_up.write_limit = is_repair.then(|| catch_up.next_write_limit(headroom_bytes));
             replicas.insert(node, catch_up);
         }
         self.throttle.set_limit(replicas.values().filter_map(|catch_up| catch_up.write_limit).min());
@@ -154,12 +156,12 @@ impl CatchUp {
         }
     }
 
-    /// Returns the bytes per second that may be written. They fill at most half of the disk's room in the remaining time, and
+    /// Returns the bytes per second that may be written. They fill at most half of the disk's free space in the remaining time, and
     /// are at most half of what a replica receives that cannot keep up.
-    fn next_write_limit(&mut self, room_bytes: u64) -> u64 {
+    fn next_write_limit(&mut self, headroom_bytes: u64) -> u64 {
         let remaining_s =
-            self.transfer().remaining_seconds.unwrap_or(0).saturating_add(LOG_ROOM_TIME_MIN.as_secs());
-        let mut limit = room_bytes / 2 / remaining_s;
+            self.transfer().remaining_seconds.unwrap_or(0).saturating_add(LOG_HEADROOM_TIME_MIN.as_secs());
+        let mut limit = headroom_bytes / 2 / remaining_s;
         let (received, shrinks_by) = self.rates();
         // Slower writes do not help a replica that receives nothing.
         if self.phase == TransferPhase::Log && received > 0 {
@@ -181,7 +183,7 @@ mod tests {
     const ENTRY_BYTES: u64 = 1 << 10;
 
     /// Models the repair of 3 GiB, with rates in MiB/s. Returns the most bytes of log, and the lowest rate of writes.
-    fn repair(link: u64, offered: u64, room_bytes: u64) -> (u64, u64) {
+    fn repair(link: u64, offered: u64, headroom_bytes: u64) -> (u64, u64) {
         let mut stream = StreamProgress { last_index: 0, sent_chunks: 0, chunks: 3 << 11, bytes: 3 << 30 };
         let (mut catch_up, mut at) = (CatchUp::default(), Instant::now());
         let (mut last, mut matched, mut writes, mut writes_min) = (0, 0, offered * MIB, u64::MAX);
@@ -200,15 +202,16 @@ mod tests {
             let replica =
                 ReplicaView { matched: Some(matched), lag: last - matched, ..ReplicaView::default() };
             catch_up.record(at, is_streaming.then_some(stream), &replica, ENTRY_BYTES);
-            writes =
-                catch_up.next_write_limit(room_bytes.saturating_sub(last * ENTRY_BYTES)).min(offered * MIB);
+            writes = catch_up
+                .next_write_limit(headroom_bytes.saturating_sub(last * ENTRY_BYTES))
+                .min(offered * MIB);
             writes_min = writes_min.min(writes);
         }
         panic!("the replica never catches up with {offered} MiB/s over a link of {link} MiB/s");
     }
 
     #[tokio::test]
-    async fn writes_are_not_limited_if_the_replica_gains_and_the_disk_has_room() {
+    async fn writes_are_not_limited_if_the_replica_gains_and_the_disk_has_space() {
         assert_eq!(repair(48, 12, 30 << 30).1, 12);
         assert_eq!(repair(16, 12, 100 << 30).1, 12);
     }
@@ -217,11 +220,11 @@ mod tests {
     async fn repair_converges_within_the_disk_at_any_write_rate() {
         for link in [2, 16, 128] {
             for offered in [1, 16, 100, 1000] {
-                for room_bytes in [2 << 30, 30 << 30] {
-                    let (log_bytes, _) = repair(link, offered, room_bytes);
+                for headroom_bytes in [2 << 30, 30 << 30] {
+                    let (log_bytes, _) = repair(link, offered, headroom_bytes);
                     assert!(
-                        log_bytes <= room_bytes,
-                        "{log_bytes} of {room_bytes} at {offered} over {link} MiB/s"
+                        log_bytes <= headroom_bytes,
+                        "{log_bytes} of {headroom_bytes} at {offered} over {link} MiB/s"
                     );
                 }
             }

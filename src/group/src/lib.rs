@@ -308,9 +308,9 @@ impl Group {
     }
 
     /// Measures the replicas that are catching up, and slows the writes if one needs that. Must be called every
-    /// [`limits::PACE_INTERVAL`]. The log may still grow by `room_bytes`.
-    pub fn pace_catch_ups(&self, room_bytes: u64) {
-        self.status.catch_ups.pace(&self.status.view(false), &self.log.group_stats(self.id), room_bytes);
+    /// [`limits::PACE_INTERVAL`]. The log may still grow by `headroom_bytes`.
+    pub fn pace_catch_ups(&self, headroom_bytes: u64) {
+        self.status.catch_ups.pace(&self.status.view(false), &self.log.group_stats(self.id), headroom_bytes);
     }
 
     /// Returns this replica's result of the consistency check `id`. Returns `None` if it has not applied that entry, for

@@ -117,7 +117,7 @@ pub const PACE_WINDOW: usize = 10;
 /// A replica is caught up if it has the entries that were applied this many intervals ago.
 pub const CAUGHT_UP_INTERVALS: usize = 4;
 /// The least time for which the log of a transfer must still fit on the disk.
-pub const LOG_ROOM_TIME_MIN: Duration = Duration::from_secs(10);
+pub const LOG_HEADROOM_TIME_MIN: Duration = Duration::from_secs(10);
 /// The lowest limit on the writes of a group whose replica cannot catch up otherwise, in bytes per second.
 pub const WRITE_LIMIT_MIN: u64 = 64 << 10;
 /// Writes may exceed their limit by the bytes of this much time.

@@ -36,7 +36,7 @@ pub struct Policy {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupStats {
     /// The bytes by which the log may still grow without taking the disk space of the next snapshot.
-    pub(crate) room_bytes: u64,
+    pub(crate) headroom_bytes: u64,
     /// The approximate bytes of log written since the group's last snapshot.
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
@@ -63,7 +63,7 @@ impl Policy {
         Self { log: snapshot_log, changes: SNAPSHOT_CHANGES, interval }
     }
 
-    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced, if the disk has room.
+    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced, if the disk has free space.
     pub fn threshold(&self, snapshot_bytes: u64) -> u64 {
         snapshot_bytes.max(self.log)
     }
@@ -79,8 +79,8 @@ impl Policy {
     }
 
     /// Returns whether the disk is too full to retain `new_bytes` of log for a follower that needs a snapshot.
-    pub(crate) fn exceeds_retention(&self, new_bytes: u64, room_bytes: u64) -> bool {
-        room_bytes == 0 && new_bytes > self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR)
+    pub(crate) fn exceeds_retention(&self, new_bytes: u64, headroom_bytes: u64) -> bool {
+        headroom_bytes == 0 && new_bytes > self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR)
     }
 
     /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
@@ -100,7 +100,7 @@ impl Policy {
                 bytes.saturating_add(stats.grown_bytes).max(self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR));
             changes *= SNAPSHOT_FILLING_FACTOR;
         }
-        let bytes = bytes.min(stats.room_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
+        let bytes = bytes.min(stats.headroom_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
         let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR;
@@ -122,7 +122,7 @@ mod tests {
 
     fn stats(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> GroupStats {
         let waited = Duration::from_secs(waited);
-        GroupStats { room_bytes: u64::MAX, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
+        GroupStats { headroom_bytes: u64::MAX, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_retained_for_a_follower_while_the_disk_has_room() {
+    fn log_is_retained_for_a_follower_while_the_disk_has_space() {
         assert_eq!(
             POLICY.urgency(&GroupStats { in_flight: true, changes: u64::MAX, ..stats(1 << 40, 0, 6000) }),
             None
@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn log_leaves_room_for_the_next_snapshot() {
-        let with_room = |new_bytes, room_bytes| {
-            POLICY.urgency(&GroupStats { room_bytes, ..stats(new_bytes, 1 << 20, 0) })
+    fn log_leaves_space_for_the_next_snapshot() {
+        let with_headroom = |new_bytes, headroom_bytes| {
+            POLICY.urgency(&GroupStats { headroom_bytes, ..stats(new_bytes, 1 << 20, 0) })
         };
-        assert_eq!((with_room(4999, 5001), with_room(5000, 5000)), (None, Some(1.0)));
-        assert_eq!((with_room(999, 0), with_room(1000, 0)), (None, Some(1.0)));
+        assert_eq!((with_headroom(4999, 5001), with_headroom(5000, 5000)), (None, Some(1.0)));
+        assert_eq!((with_headroom(999, 0), with_headroom(1000, 0)), (None, Some(1.0)));
     }
 
     #[test]

@@ -137,22 +137,22 @@ impl Storage {
                 self.config().snapshot_rate,
             );
             (measured_at, written_before) = (now, written);
-            let (policy, room_bytes) = (self.snapshot_policy(), self.log_room_bytes());
+            let (policy, headroom_bytes) = (self.snapshot_policy(), self.log_headroom_bytes());
             // The log grows to the size of the snapshots before it is purged again.
-            let spare = (self.snapshots.bytes.lock().values().sum::<u64>()).min(room_bytes / 2);
+            let spare = (self.snapshots.bytes.lock().values().sum::<u64>()).min(headroom_bytes / 2);
             let spare = spare - spare % self.config().log_segment;
             if std::mem::replace(&mut spare_bytes, spare) != spare {
                 deps.log.set_spare_bytes(spare);
             }
             for group in self.replicas.all() {
-                group.pace_catch_ups(room_bytes);
+                group.pace_catch_ups(headroom_bytes);
                 let [_, new_bytes] = group.snapshots().log_bytes_and_new();
-                if policy.exceeds_retention(new_bytes, room_bytes)
+                if policy.exceeds_retention(new_bytes, headroom_bytes)
                     && group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some()
                 {
                     tracing::warn!(
                         group = group.id(),
-                        "the disk has no room for the log that a follower needs; its transfer will start again"
+                        "the disk has no space for the log that a follower needs; its transfer will start again"
                     );
                     group.snapshots().release_pinned_snapshot();
                 }
@@ -166,7 +166,7 @@ impl Storage {
     }
 
     /// Returns by how many bytes the log may grow and still leave the disk's reserve and the space for the largest snapshot.
-    fn log_room_bytes(&self) -> u64 {
+    fn log_headroom_bytes(&self) -> u64 {
         let snapshot_bytes = self.snapshots.bytes.lock().values().copied().max().unwrap_or(0);
         let free_bytes = self.disk.state().free_bytes.unwrap_or(u64::MAX);
         free_bytes.saturating_sub(self.disk.resume_bytes).saturating_sub(snapshot_bytes)
@@ -192,7 +192,7 @@ impl Storage {
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [_, new_bytes] = group.snapshots().log_bytes_and_new();
         GroupStats {
-            room_bytes: self.log_room_bytes(),
+            headroom_bytes: self.log_headroom_bytes(),
             new_bytes,
             changes: group.snapshots().changes_since_snapshot(),
             keys: group.snapshots().key_count(),
