@@ -22,7 +22,8 @@ async fn replication_factor_is_lowered_and_raised_online() {
     client.put("/v1/kv/default/k", r#"{"value":1}"#).await.json(201);
     for factor in [1, 3] {
         let settings = json!({ "paused": false, "replication_factor": factor });
-        assert_eq!(client.put(REBALANCE, &settings.to_string()).await.json(200), settings);
+        let stored = client.put(REBALANCE, &settings.to_string()).await.json(200);
+        assert_eq!(stored, json!({ "paused": false, "replication_factor": factor, "adds_groups": false }));
         await_voters_per_group(client, factor).await;
         assert_eq!(client.get("/v1/cluster").await.json(200)["replication_factor"], factor);
         assert_eq!(client.get("/v1/kv/default/k").await.json(200)["value"], 1);
