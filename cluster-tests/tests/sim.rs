@@ -55,6 +55,14 @@ fn cross_group_transactions_are_strictly_serialisable() {
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
+#[test]
+fn commits_are_atomic_beside_crashes_migrations_and_backups() {
+    let mut output = Vec::new();
+    let options = Options { profile: Profile::Commits, ..options() };
+    let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut output).unwrap();
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+}
+
 /// Simulates three nodes under a profile that keeps the seed's number of groups: once with one, and once with three.
 fn assert_valid_with_one_and_three_groups(profile: Profile) {
     let options = Options { profile, ..options() };

@@ -192,9 +192,7 @@ impl FromStr for KeyAddress {
 #[cfg(test)]
 mod tests {
     use openraft::vote::RaftLeaderId as _;
-    use quorate_state::command::{
-        AssignSlots, Condition, Decide, Delete, Finish, Prepare, SkipVersions, TxnId,
-    };
+    use quorate_state::command::{AssignSlots, Condition, Delete, Finish, Prepare, SkipVersions, TxnId};
     use quorate_state::map::SlotSet;
 
     use super::*;
@@ -233,14 +231,7 @@ mod tests {
     fn transaction_steps_and_metadata_changes_are_never_skipped() {
         let (id, txn) = (TxnId(1), Txn::new(Vec::new(), vec![delete(b"a")]));
         for command in [
-            Command::Prepare(Prepare {
-                id,
-                coordinator: 2,
-                in_order: false,
-                is_pipeline: false,
-                txn: txn.clone(),
-            }),
-            Command::Decide(Decide { id, start_ms: 0, participants: vec![2], in_order: false, txn }),
+            Command::Prepare(Prepare::lock(id, txn)),
             Command::Finish(Finish { id, commits: true }),
             Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }),
             Command::SkipVersions(SkipVersions),

@@ -18,7 +18,7 @@ use crate::outcome::Violation;
 use crate::plan::Fault;
 use crate::request::{OperationResult, execute};
 use crate::run::Run;
-use crate::transactions::{check_unlocked, read_large_lists};
+use crate::transactions::{check_contention, check_unlocked, read_large_lists};
 use crate::{eviction_check, hash_fields, operation_generator, read_through, replication_modes, request};
 
 /// The time limit for each step, in simulated ns. It exceeds the product's own timeouts: an unresponsive
@@ -59,6 +59,7 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     replication_modes::check(run, numbers[0])?;
     read_through::check(run)?;
     check_unlocked(run)?;
+    check_contention(run)?;
     read_large_lists(run)?;
     check_deadline(run, numbers[0])
 }

@@ -159,6 +159,8 @@ pub struct Plan {
     pub txn_clients: u64,
     /// The percentage of those clients' requests that are pipelines.
     pub pipeline_percent: u32,
+    /// Whether some transactions are delegated, backups are taken meanwhile, and busy keys are checked for starvation.
+    pub checks_commits: bool,
     /// The size of the chunks in which nodes send large values, in bytes.
     pub chunk_bytes: usize,
     /// The number of additional clients whose values span several chunks.
@@ -212,6 +214,7 @@ impl Plan {
             pinned_reads: Consistency::Lease,
             txn_clients: one_of(&mut seed.stream("transactions"), &[0, 2, 4]),
             pipeline_percent: one_of(&mut seed.stream("pipelines"), &[0, 25, 50]),
+            checks_commits: false,
             chunk_bytes: small_chunk_bytes.unwrap_or(CHUNK_BYTES),
             large_value_clients: u64::from(small_chunk_bytes.is_some()),
             checks_staged_leaks: false,

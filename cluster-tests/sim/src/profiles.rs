@@ -39,6 +39,8 @@ pub enum Profile {
     Idle,
     /// Cross-group transactions over three groups and few keys, with leader changes and snapshots.
     Transactions,
+    /// Cross-group commits whose coordinators crash or lose their replies, beside slot migrations and backups.
+    Commits,
     /// Continuous slot migrations, with leader changes.
     Slots,
     /// Read-through from an origin database, with leader changes and slot migrations.
@@ -85,6 +87,7 @@ impl Profile {
             Self::Snapshots => "snapshots",
             Self::Idle => "idle",
             Self::Transactions => "transactions",
+            Self::Commits => "commits",
             Self::Slots => "slots",
             Self::Origin => "origin",
             Self::SemiSync => "semi-sync",
@@ -400,6 +403,30 @@ impl Plan {
                 pause_ns: 1500 * MS,
                 ..calm
             },
+            Profile::Commits => Self {
+                checks_commits: true,
+                groups: 3,
+                clients: 0,
+                txn_clients: 5,
+                pipeline_percent: 20,
+                keys: 3,
+                pause_ns: 30 * MS,
+                faults: vec![
+                    Fault::Kill,
+                    Fault::Kill,
+                    Fault::Pause,
+                    Fault::IsolateLeader,
+                    Fault::SlowLink,
+                    Fault::MoveSlots,
+                    Fault::Transfer,
+                ],
+                timing_ms: [20, 100, 200],
+                snapshot_log: 16 << 10,
+                fault_interval_ns: 400 * MS,
+                fault_duration_ns: 1200 * MS,
+                link,
+                ..three
+            },
             Profile::Transactions => Self {
                 groups: 3,
                 clients: 2,
@@ -440,6 +467,7 @@ mod tests {
             Profile::Snapshots,
             Profile::Idle,
             Profile::Transactions,
+            Profile::Commits,
             Profile::Failover,
             Profile::Retries,
             Profile::Pipelines,

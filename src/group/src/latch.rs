@@ -13,9 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::mutant;
-use quorate_state::command::{
-    Access, Command, Condition, Decide, Delete, Invalidation, Prepare, decode_commands,
-};
+use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, decode_commands};
 use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 
@@ -26,7 +24,7 @@ use crate::propose::{Batch, Batcher, LatchId};
 /// The reason why a request may not wait for its keys. Nothing was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contended {
-    /// Waiting could deadlock.
+    /// The batch belongs to a latch holder, for which waiting could deadlock.
     WouldDeadlock,
     /// The batch contains the writes of several clients, and some of them may not need to wait.
     Joined,
@@ -209,7 +207,7 @@ impl LatchTable {
             return Ok(());
         }
         let mut prepares = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
-        prepares.retain(|command| matches!(command, Command::Prepare(_)));
+        prepares.retain(is_prepare);
         let last = self.state.lock().last_number;
         loop {
             let ticket_dropped = self.ticket_dropped.notified();
@@ -218,9 +216,6 @@ impl LatchTable {
             }
             if batch.is_joined() {
                 return Err(Contended::Joined);
-            }
-            if !prepares.iter().all(may_wait) {
-                return Err(Contended::WouldDeadlock);
             }
             ticket_dropped.await;
         }
@@ -247,17 +242,15 @@ impl LatchTable {
             let is_blocked = latches.iter().any(|&number| Some(number) != own && state.may_proceed(number));
             return if is_blocked { Err(Contended::WouldDeadlock) } else { Ok(None) };
         }
-        let is_prepare = has_prepare(&commands);
-        let would_overtake = is_prepare && keys.iter().any(|key| state.by_key.contains_key(key));
+        let has_prepare = commands.iter().any(is_prepare);
+        let would_overtake = has_prepare && keys.iter().any(|key| state.by_key.contains_key(key));
         drop(state);
         if latches.is_empty() && !would_overtake {
             Ok(None)
         } else if batch.is_joined() {
             Err(Contended::Joined)
-        } else if commands.iter().all(may_wait) {
-            self.enqueue(None, is_prepare, keys).map(Some)
         } else {
-            Err(Contended::WouldDeadlock)
+            self.enqueue(None, has_prepare, keys).map(Some)
         }
     }
 }
@@ -271,7 +264,7 @@ fn contended_keys(command: &Command) -> impl Iterator<Item = &Key> {
 /// A prepare locks even the keys that it only reads. One that may belong to a multi-group read does not queue for them,
 /// because the reader may hold their latch. It only gives way to requests that wait for a lock.
 fn queues_for_reads(command: &Command) -> bool {
-    matches!(command, Command::Prepare(prepare) if prepare.is_pipeline || !prepare.txn.watched.is_empty())
+    matches!(command.without_delegation(), Command::Prepare(prepare) if prepare.is_pipeline || !prepare.txn.watched.is_empty())
 }
 
 fn invalidations_in(commands: &[Command]) -> impl Iterator<Item = &Invalidation> {
@@ -288,17 +281,8 @@ fn has_prefix(key: &Key, invalidation: &Invalidation) -> bool {
         && key.user_key().starts_with(invalidation.name())
 }
 
-fn has_prepare(commands: &[Command]) -> bool {
-    commands.iter().any(|command| matches!(command, Command::Prepare(_)))
-}
-
-/// Steps of transactions wait only if they lock their groups in ascending order, which rules out deadlock.
-fn may_wait(command: &Command) -> bool {
-    let is_unordered = matches!(
-        command.without_delegation(),
-        Command::Prepare(Prepare { in_order: false, .. }) | Command::Decide(Decide { in_order: false, .. })
-    );
-    !is_unordered || mutant!(TxnDeadlock)
+fn is_prepare(command: &Command) -> bool {
+    matches!(command.without_delegation(), Command::Prepare(_))
 }
 
 impl LatchTicket {
@@ -345,12 +329,17 @@ impl Latches {
     pub async fn acquire(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
         let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
+        let _expedited = self.batcher.cleanup.expedite();
         self.batcher.async_writes.await_admitted().await;
         let write = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
         let writes: Vec<Command> = keys.iter().map(write).collect();
-        if self.is_locked(&writes) {
+        let is_locked = || {
+            let map = self.leadership.map.read();
+            writes.iter().any(|write| map.txns().is_blocked_by_lock(write))
+        };
+        if is_locked() {
             let _waiting = self.hold_back_prepares(keys.to_vec());
-            self.await_unlocked(&writes).await;
+            self.wait_while(is_locked).await;
         }
         Ok(ticket)
     }
@@ -363,7 +352,8 @@ impl Latches {
         }
     }
 
-    /// Waits until no latch and no cross-group transaction holds a key that the batch needs. The caller keeps the tickets
+    /// Waits until no latch holds a key that the batch needs, and no cross-group transaction whose `Finish` is not
+    /// queued yet. Prepares may deadlock, so the caller limits the wait to the batch's patience. The caller keeps the tickets
     /// until it has proposed the batch, so that later latches and prepares wait for it. A latch holder's own batch never
     /// waits.
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
@@ -388,22 +378,18 @@ impl Latches {
             return Ok(tickets);
         }
         let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
-        let must_fail = commands.iter().any(|command| !may_wait(command) && self.would_delay_expiry(command));
-        if !must_fail && !self.is_locked(&commands) {
+        if !self.stays_locked(&commands) {
             return Ok(tickets);
         }
         if batch.is_joined() {
             return Err(Contended::Joined);
-        }
-        if must_fail {
-            return Err(Contended::WouldDeadlock);
         }
         // The batch must not wait for earlier requests here: this includes keys that it only reads, and the reader may
         // have latched them.
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
         tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));
-        self.await_unlocked(&commands).await;
+        self.wait_while(|| self.stays_locked(&commands)).await;
         Ok(tickets)
     }
 
@@ -412,9 +398,9 @@ impl Latches {
         self.table.enqueue_lock_waiter(keys, Vec::new())
     }
 
-    fn is_locked(&self, commands: &[Command]) -> bool {
-        let waiting = || commands.iter().filter(|command| may_wait(command));
-        if waiting().any(|command| self.would_delay_expiry(command)) {
+    /// Returns whether commands would meet a lock if they were proposed now.
+    fn stays_locked(&self, commands: &[Command]) -> bool {
+        if commands.iter().any(|command| self.would_delay_expiry(command)) {
             return true;
         }
         let map = self.leadership.map.read();
@@ -424,13 +410,14 @@ impl Latches {
                 return true;
             }
         }
-        waiting().any(|command| map.txns().is_blocked_by_lock(command))
+        let finishing = self.batcher.cleanup.finishing();
+        commands.iter().any(|command| map.txns().stays_blocked(command, |id| finishing.contains(&id)))
     }
 
     /// Returns whether a prepare would share the read lock of a key whose deadline has passed. A locked key does not
     /// expire, so overlapping readers could keep it alive forever.
     fn would_delay_expiry(&self, command: &Command) -> bool {
-        if !matches!(command, Command::Prepare(_)) {
+        if !is_prepare(command) {
             return false;
         }
         let (now_ms, map) = (self.leadership.now_ms(), self.leadership.map.read());
@@ -440,11 +427,17 @@ impl Latches {
     }
 
     /// Also returns if the replica stops.
-    async fn await_unlocked(&self, commands: &[Command]) {
+    async fn wait_while(&self, is_locked: impl Fn() -> bool) {
         loop {
+            let queued = self.batcher.cleanup.next_queued();
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
-            if !self.is_locked(commands) || !self.leadership.progress.reached(next).await {
+            if !is_locked() {
                 return;
+            }
+            tokio::select! {
+                biased;
+                is_running = self.leadership.progress.reached(next) => if !is_running { return },
+                () = queued => {}
             }
         }
     }
@@ -453,7 +446,7 @@ impl Latches {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_state::command::{Get, Txn, TxnId};
+    use quorate_state::command::{Get, Prepare, Txn, TxnId};
 
     use super::*;
 
@@ -490,14 +483,10 @@ mod tests {
     #[test]
     fn prepare_does_not_overtake_a_write_that_waits_for_a_lock() {
         let table = Arc::<LatchTable>::default();
-        let prepare = |in_order| {
-            let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key("a")))]);
-            let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order, is_pipeline: true, txn };
-            Batch::new(&[Command::Prepare(prepare)])
-        };
+        let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key("a")))]);
+        let prepare = Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) });
         let waiting = table.enqueue(None, false, vec![key("a")]).unwrap();
-        assert_eq!(table.admit(&prepare(false)).unwrap_err(), Contended::WouldDeadlock);
-        let queued = table.admit(&prepare(true)).unwrap().unwrap();
+        let queued = table.admit(&Batch::new(&[prepare])).unwrap().unwrap();
         assert!(table.admit(&write("a")).unwrap().is_none(), "writes lock nothing, so they need not queue");
         assert!(!is_ready(&queued));
         drop(waiting);

@@ -8,8 +8,10 @@ use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
 /// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
-/// Maximum number of entries that one group has in flight in Raft.
+/// Maximum number of entries that one group has in flight in Raft, apart from those with only clean-up.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
+/// How long the clean-up of a cross-group transaction waits for another write, to share its log entry.
+pub const CLEANUP_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of keys that one log entry evicts. Removing them takes a few milliseconds.
 pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
 /// Minimum number of keys sampled to select eviction victims.

@@ -220,7 +220,7 @@ impl Node {
             if let Lookup::Hit(entry) = found { Some(entry.len as usize) } else { None }
         };
         match part {
-            ValuePart::Full | ValuePart::UnlessLarge => value_len().unwrap_or(0),
+            ValuePart::Full | ValuePart::UnlessLarge | ValuePart::Speculative => value_len().unwrap_or(0),
             ValuePart::UpTo(bytes) => value_len().filter(|len| *len as u64 <= *bytes).unwrap_or(0),
             ValuePart::Range(ends) => {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())

@@ -100,10 +100,22 @@ pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
 /// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its coordinator.
 pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
-/// A cross-group transaction sends heartbeats if its estimated size in one group is at least this many bytes.
+/// How long the parallel prepares of a first attempt wait for keys, in addition to the round trips between nodes. They may
+/// deadlock, and then give way after this time.
+pub const TXN_UNORDERED_WAIT: Duration = Duration::from_millis(5);
+/// If the refusal of such a prepare arrives late, it waits again for this multiple of the delay.
+pub const TXN_WAIT_PER_DELAY: u32 = 3;
+/// The limit of that second wait.
+pub const TXN_UNORDERED_WAIT_MAX: Duration = Duration::from_millis(200);
+/// How long a prepare looks for its group's leader before its transaction unlocks the keys of the other groups.
+pub const TXN_LEADER_SEARCH_MAX: Duration = Duration::from_millis(50);
+/// How long the last known time of a group without a local replica serves as the start time of transactions.
+pub const TXN_START_TIME_AGE_MAX: Duration =
+    Duration::from_millis(quorate_base::limits::TXN_DECIDED_WITHIN_MS / 2);
+/// Each prepare of at least this many bytes extends the deadline of its transaction.
 pub const TXN_LARGE_BYTES: usize = 256 << 10;
-/// The pause between two heartbeats of a large cross-group transaction.
-pub const TXN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause before each heartbeat of a cross-group transaction. Most transactions end before the first.
+pub const TXN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a heartbeat keeps a transaction from being overdue. It exceeds the longest stall that a node survives.
 pub const TXN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a group's leader checks for overdue cross-group transactions.

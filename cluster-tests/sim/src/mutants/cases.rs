@@ -49,7 +49,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ForgetDecision, 40, Profile::Transactions),
     case(Mutant::ReadBetweenCommits, 40, Profile::Transactions),
     case(Mutant::ReleaseEarly, 20, Profile::Transactions),
-    case(Mutant::DecideTwice, 40, Profile::Transactions),
+    case(Mutant::CommitTwice, 40, Profile::Transactions),
     case(Mutant::ForgetReads, 40, Profile::Transactions),
     case(Mutant::TxnDeadlock, 20, Profile::Transactions),
     case(Mutant::EvictChanged, 40, Profile::Snapshots),
@@ -84,10 +84,17 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::NeverReroute, 20, Profile::Liveness),
     case(Mutant::KeepSlowLeader, 100, Profile::Liveness),
     case(Mutant::OldEntrySetsClockBack, 40, Profile::Outages),
+    case(Mutant::AbortAlone, 60, Profile::Retries),
+    case(Mutant::AcceptLatePrepare, 40, Profile::Commits),
+    case(Mutant::StarveReaders, 20, Profile::Commits),
+    case(Mutant::BackupIgnoresPrepared, 40, Profile::Commits),
+    case(Mutant::RecoverIgnoresPrepared, 20, Profile::Commits),
+    case(Mutant::ForgetBeforeFinish, 60, Profile::Commits),
+    case(Mutant::ReuseTxnId, 40, Profile::Commits),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 21] = [
+pub(super) const PROFILES: [Profile; 22] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -98,6 +105,7 @@ pub(super) const PROFILES: [Profile; 21] = [
     Profile::Members,
     Profile::Snapshots,
     Profile::Transactions,
+    Profile::Commits,
     Profile::Slots,
     Profile::Origin,
     Profile::SemiSync,

@@ -28,6 +28,8 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 const BACK_OFF_NS: u64 = 50 * MS;
 /// Longest pause of a client with large values, ns. Their lists are never deleted, so they must grow slowly.
 const LARGE_VALUE_PAUSE_NS: u64 = 200 * MS;
+/// The longest time after which the sender of a delegated transaction asks for its outcome, in ms.
+const RECOVERY_DELAY_MS_MAX: u64 = 12;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
 /// The range of the number of commands in a pipeline.
@@ -62,6 +64,7 @@ pub(super) struct TxnClient {
     /// Chooses which requests are pipelines.
     pipelining: StdRng,
     pipeline_percent: u32,
+    may_delegate: bool,
     /// The chunk size in bytes, if this client uses the lists of large elements.
     chunk_bytes: Option<usize>,
     lists: ListNames,
@@ -90,6 +93,7 @@ impl TxnClient {
             latching,
             pipelining,
             pipeline_percent: plan.pipeline_percent,
+            may_delegate: plan.checks_commits,
             chunk_bytes: None,
             lists,
             pending: None,
@@ -160,6 +164,10 @@ impl TxnClient {
         let mut keys = self.shuffled_lists(now_ns);
         keys.truncate(self.random.random_range(1..=LISTS_MAX));
         let seen = std::mem::take(&mut self.seen);
+        if self.may_delegate && self.random.random_ratio(1, 6) {
+            let delay = Duration::from_millis(self.random.random_range(0..=RECOVERY_DELAY_MS_MAX));
+            return TxnCall::Delegated(self.operations(keys), delay);
+        }
         if !seen.is_empty() && self.random.random_bool(0.6) {
             let operations = self.operations(keys);
             return match self.latching.random_range(0..6) {

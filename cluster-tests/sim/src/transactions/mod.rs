@@ -3,7 +3,9 @@
 //! They share nodes and faults with the other clients, but have their own keys and their own history, which
 //! [`quorate_checker::transactions`] checks.
 
+mod backups;
 mod client;
+mod contention;
 mod final_checks;
 mod large_values;
 mod list_keys;
@@ -15,7 +17,9 @@ use quorate_checker::history::Outcome;
 use quorate_checker::transactions;
 use quorate_checker::transactions::{MicroOp, Transaction};
 
+use self::backups::Backups;
 use self::client::{TxnClient, TxnRequest};
+pub(crate) use self::contention::check_contention;
 pub(crate) use self::final_checks::{check_transfers, check_unlocked, read_large_lists};
 pub(crate) use self::list_keys::ListNames;
 use self::request::TxnResponse;
@@ -34,6 +38,7 @@ const FIRST_LARGE_VALUE_CLIENT: u64 = 2000;
 pub(crate) struct TxnClients {
     clients: Vec<TxnClient>,
     requests: Vec<TxnRequest>,
+    backups: Backups,
     /// The clients' history.
     pub(crate) history: Vec<Transaction>,
 }
@@ -54,18 +59,26 @@ impl TxnClients {
         !self.clients.iter().any(TxnClient::is_waiting)
     }
 
-    /// Checks the history for strict serialisability and program order.
+    /// Checks the history for strict serialisability and program order, and the backups against it.
     pub(crate) fn check(&self) -> Result<(), Violation> {
         let verdict = transactions::check(&self.history);
-        if verdict.is_ok() { Ok(()) } else { Err(Violation::new("transactions", verdict.to_string())) }
+        if verdict.is_ok() {
+            self.backups.check(&self.history)
+        } else {
+            Err(Violation::new("transactions", verdict.to_string()))
+        }
     }
 }
 
 impl Cluster {
     /// Advances the transaction clients: collects responses, delivers due requests, and issues new ones.
     pub(crate) fn transact(&mut self) {
-        let TxnClients { mut clients, requests, history } = std::mem::take(&mut self.transactions);
-        self.transactions.history = history;
+        let TxnClients { mut clients, requests, mut backups, history } =
+            std::mem::take(&mut self.transactions);
+        if self.plan.checks_commits && self.clients_active {
+            backups.tick(self.now_ns, &self.machines);
+        }
+        (self.transactions.backups, self.transactions.history) = (backups, history);
         for client in &mut clients {
             if let Some((call_ns, responses)) = client.poll_response(self.now_ns) {
                 self.record_call(client.id, client.node, call_ns, client.timeout_ns, responses);

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, Result};
-use quorate_node::{Latches, ReadOk, WriteOk};
+use quorate_node::{Delegation, Latches, ReadOk, WriteOk};
 use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::large_values::LargeAction;
 use super::pipeline;
@@ -44,6 +45,8 @@ pub(super) enum TxnCall {
     Latched(Vec<SeenList>, Vec<ListOperation>, bool),
     /// Like `Commit` without watched lists, but reads each list from a copy that a multi-key command makes.
     Copied(Vec<ListOperation>),
+    /// Commits operations for a sender that stops waiting after this time and recovers the outcome, as for a forwarded script.
+    Delegated(Vec<ListOperation>, Duration),
     /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
     /// set.
     Single(ListOperation, bool),
@@ -83,7 +86,10 @@ impl TxnCall {
                 return vec![TxnResponse::unsuccessful(&[action.operation(list)], outcome, error.to_owned())];
             }
             Self::ConsistentRead(..) => vec![&[][..]],
-            Self::Commit(_, operations) | Self::Latched(_, operations, _) | Self::Copied(operations) => {
+            Self::Commit(_, operations)
+            | Self::Latched(_, operations, _)
+            | Self::Copied(operations)
+            | Self::Delegated(operations, _) => {
                 vec![operations.as_slice()]
             }
             Self::Single(operation, _) => vec![std::slice::from_ref(operation)],
@@ -107,6 +113,7 @@ impl TxnCall {
                 latched(node, watched, operations, *rereads, deadline).await
             }
             Self::Copied(operations) => copied(node, operations, deadline).await,
+            Self::Delegated(operations, delay) => delegated(node, operations, *delay, deadline).await,
             Self::Single(operation, is_resp) => single(node, operation, *is_resp, timeout).await,
             Self::Large(list, action) => action.execute(node, list, deadline).await,
             Self::Pipeline(commands) => return pipeline::execute(node, commands, deadline).await,
@@ -187,6 +194,28 @@ async fn commit(
     );
     let written = node.commit(txn, latches, None, deadline).await;
     to_response(watched, operations, &replies_of(written)?)
+}
+
+async fn delegated(
+    node: &ClusterNode,
+    operations: &[ListOperation],
+    delay: Duration,
+    deadline: Instant,
+) -> TxnResult {
+    let group = node.group_of(&key(&operations[0].0)).map_err(|error| (Outcome::Fail, error.to_string()))?;
+    let proposal = node.delegate(group);
+    let delegation = Delegation { group, results: vec![(proposal.tag(), Bytes::new())] };
+    let txn = Txn::new(Vec::new(), operations.iter().map(command).collect());
+    let recover = async {
+        sleep(delay).await;
+        proposal.recover(deadline).await
+    };
+    match join(node.commit(txn, None, Some(delegation), deadline), recover).await.1 {
+        // The sender has no replies, so it knows only its appends.
+        Ok(Some(_)) => Ok(TxnResponse::unsuccessful(operations, Outcome::Ok, String::new())),
+        Ok(None) => Err((Outcome::Fail, "fenced".to_owned())),
+        Err(error) => Err(failed(&error)),
+    }
 }
 
 async fn copied(node: &ClusterNode, operations: &[ListOperation], deadline: Instant) -> TxnResult {

@@ -71,12 +71,12 @@ catalogue! {
     18 SeePrepared "see-prepared"
         "the write intents of a cross-group transaction are visible before it commits",
     19 ForgetDecision "forget-decision"
-        "a group loses its decision to commit a transaction",
+        "a group keeps no commit record, so a resolver takes it for one that never prepared",
     20 ReadBetweenCommits "read-between-commits"
         "a multi-group read does not check whether a transaction committed between the groups' responses",
     21 ReleaseEarly "release-early"
         "a prepared transaction's keys are unlocked before it is resolved",
-    22 DecideTwice "decide-twice"
+    22 CommitTwice "commit-twice"
         "a transaction that may have committed is retried",
     23 ForgetReads "forget-reads"
         "a prepared transaction locks only the keys that it writes",
@@ -153,6 +153,20 @@ catalogue! {
         "a replica sets its estimate of the leader's clock to the timestamp of each entry that it applies",
     59 SkipSuspectedNode "skip-suspected-node"
         "a published message is not sent to a node that has been silent for a moment",
+    60 AbortAlone "abort-alone"
+        "the coordinator aborts a transaction although all its prepares may have been applied",
+    61 AcceptLatePrepare "accept-late-prepare"
+        "a group prepares a transaction although it has recorded its abort",
+    62 StarveReaders "starve-readers"
+        "transactions lock a key one after another, without a gap for the reads that wait for it",
+    63 BackupIgnoresPrepared "backup-ignores-prepared"
+        "a backup takes a transaction that is only prepared for one that has not committed",
+    64 RecoverIgnoresPrepared "recover-ignores-prepared"
+        "a delegated proposal is reported as not applied while its transaction is prepared",
+    65 ForgetBeforeFinish "forget-before-finish"
+        "a commit record is deleted before all participants have finished",
+    66 ReuseTxnId "reuse-txn-id"
+        "all attempts of a transaction have the same id",
 }
 
 impl Mutant {
@@ -193,6 +207,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=59));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=66));
     }
 }

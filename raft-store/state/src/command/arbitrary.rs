@@ -136,7 +136,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         ),
         1 => (0..6u64, slots()).prop_map(|(epoch, slots)| Command::AssignSlots(AssignSlots { epoch, slots })),
         1 => flush(),
-        4 => two_phase_commit_step(),
+        4 => commit_step(),
         3 => slot_migration_step(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
         1 => set_ttl_policies(),
@@ -211,8 +211,8 @@ fn victim() -> impl Strategy<Value = Victim> {
     (key(), 0..40u64).prop_map(|(key, version)| Victim { position: Position::of(&key), version })
 }
 
-/// Returns a two-phase commit step. There are few transaction IDs, so that steps often match.
-fn two_phase_commit_step() -> impl Strategy<Value = Command> {
+/// Returns a cross-group commit step. There are few transaction IDs, so that steps often match.
+fn commit_step() -> impl Strategy<Value = Command> {
     let id = || (0..3u128).prop_map(TxnId);
     let txn = || {
         let watched = prop::collection::vec((key(), condition()), 0..2);
@@ -220,14 +220,13 @@ fn two_phase_commit_step() -> impl Strategy<Value = Command> {
         (watched, commands).prop_map(|(watched, commands)| Txn::new(watched, commands))
     };
     prop_oneof![
-        2 => (id(), txn(), any::<bool>())
-            .prop_map(|(id, txn, in_order)| Command::Prepare(Prepare { id, coordinator: 2, in_order, is_pipeline: false, txn })),
-        4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
-        1 => (id(), txn(), any::<bool>()).prop_map(|(id, txn, in_order)| {
-            Command::Decide(Decide { id, start_ms: 1_000, participants: vec![1, 3], in_order, txn })
+        3 => (id(), txn(), any::<bool>()).prop_map(|(id, txn, is_lock)| {
+            let lock = Prepare::lock(id, txn);
+            Command::Prepare(if is_lock { lock } else { Prepare { participants: vec![1, 3], start_ms: 1_000, ..lock } })
         }),
+        4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
         1 => id().prop_map(|id| Command::Resolve(Resolve { id })),
-        1 => id().prop_map(|id| Command::Forget(Forget { ids: vec![id] })),
+        3 => id().prop_map(|id| Command::Forget(Forget { ids: vec![id] })),
     ]
 }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
 
-use super::{Command, CommandCodec, CommandKind, Decide, ProposalTag, Rejection, Reply, Txn};
+use super::{Command, CommandCodec, CommandKind, Prepare, ProposalTag, Rejection, Reply, Txn};
 use crate::map::TtlMap;
 
 /// Apply a commit, and if it succeeds, store each result as the [`Reply::Recovered`] of its proposal. The reply is that of
@@ -18,7 +18,7 @@ use crate::map::TtlMap;
 pub struct Delegated {
     /// The proposal of each sender, and its result. The state machine does not interpret the results.
     pub results: Vec<(ProposalTag, Bytes)>,
-    /// A [`Txn`] or a [`Decide`].
+    /// A [`Txn`], or a [`Prepare`], whose results are stored when it finishes with a commit.
     pub commit: Box<Command>,
 }
 
@@ -43,13 +43,20 @@ impl CommandKind for Delegated {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let now_ms = map.time_ms();
+        if self.results.iter().any(|(tag, _)| map.txns.has_result_of(tag.id)) {
+            return Err(Rejection::Locked);
+        }
         if !self.results.iter().all(|(tag, _)| map.sessions.accepts(tag, now_ms)) {
             return Err(Rejection::Missing);
         }
         let reply = Command::apply(&self.commit, None, map);
         if matches!(reply, Reply::Many(_)) {
-            for (tag, result) in &self.results {
-                map.sessions.store_delegated(tag.id, now_ms, result.clone());
+            let results = self.results.iter().map(|(tag, result)| (tag.id, result));
+            match &*self.commit {
+                Command::Prepare(prepare) => map.txns.defer_results(prepare.id, results),
+                _ => {
+                    results.for_each(|(id, result)| map.sessions.store_delegated(id, now_ms, result.clone()))
+                }
             }
         }
         Ok(reply)
@@ -73,7 +80,7 @@ impl CommandCodec for Delegated {
         }
         let commit = match input.u8()? {
             Txn::TAG => Command::Txn(Txn::read(input)?),
-            Decide::TAG => Command::Decide(Decide::read(input)?),
+            Prepare::TAG => Command::Prepare(Prepare::read(input)?),
             other => return Err(DecodeError::Unknown { what: "delegated command", value: other.into() }),
         };
         Ok(Self { results, commit: Box::new(commit) })

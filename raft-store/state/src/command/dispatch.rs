@@ -6,7 +6,7 @@ use quorate_base::limits::BATCH_COMMANDS_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply, Set};
+use super::{Command, Condition, Idempotent, Prepare, Rejection, Reply, Set};
 use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
 
@@ -207,9 +207,7 @@ impl Command {
     #[inline]
     pub fn compared(&self) -> &[(Key, Condition)] {
         match self.without_delegation() {
-            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
-                &txn.watched
-            }
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) => &txn.watched,
             Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => &branch.compared,
             _ => &[],
         }
@@ -219,9 +217,7 @@ impl Command {
     #[inline]
     pub fn nested(&self) -> impl Iterator<Item = &Self> + Clone {
         let (first, second): (&[Self], &[Self]) = match self.without_delegation() {
-            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
-                (&txn.commands, &[])
-            }
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) => (&txn.commands, &[]),
             Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => {
                 (&branch.then, &branch.otherwise)
             }
@@ -309,10 +305,8 @@ impl Command {
 
     /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an outcome.
     pub fn is_txn_step(&self) -> bool {
-        let prepares = matches!(self, Self::Prepare(_) | Self::ReleaseSlots(_));
-        prepares
+        matches!(self.without_delegation(), Self::Prepare(_) | Self::ReleaseSlots(_) | Self::AcquireSlots(_))
             || matches!(self, Self::ApplyStaged(staged) if staged.is_txn_step)
-            || matches!(self.without_delegation(), Self::Decide(_) | Self::AcquireSlots(_))
             || self.settles_outcome()
     }
 

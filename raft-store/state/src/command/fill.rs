@@ -175,7 +175,7 @@ mod tests {
         let token = lease(&mut map);
         apply(&mut map, fill(token));
         let txn = Txn::new(Vec::new(), vec![Command::Fill(Fill::marker(key(), Fill::ABSENT, 100, None))]);
-        let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: true, txn };
+        let prepare = Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) };
         apply(&mut map, Command::Prepare(prepare));
         apply(&mut map, Command::Finish(Finish { id: TxnId(1), commits: true }));
         assert_eq!(presence(&map), [false, true]);

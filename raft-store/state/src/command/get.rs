@@ -45,7 +45,11 @@ impl CommandKind for Get {
         // Charge only value reads here: a collection command has already charged its reply.
         if matches!(
             self.part,
-            ValuePart::Full | ValuePart::UnlessLarge | ValuePart::UpTo(_) | ValuePart::Range(_)
+            ValuePart::Full
+                | ValuePart::UnlessLarge
+                | ValuePart::Speculative
+                | ValuePart::UpTo(_)
+                | ValuePart::Range(_)
         ) {
             map.budget.charge(entry.uncompressed_bytes())?;
         }

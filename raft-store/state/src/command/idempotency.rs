@@ -8,8 +8,10 @@ use quorate_base::limits::{
 };
 use quorate_base::mutant;
 
-use super::{Branch, CommandCodec, CommandKind, Condition, Content, Rejection, Reply, put_reply, reply};
-use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
+use super::{
+    Branch, CommandCodec, CommandKind, Condition, Content, Expiry, Rejection, Reply, Set, put_reply, reply,
+};
+use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
 /// Execute a branch at most once per idempotency key. The reply is that of [`Branch`]; a retry gets the
 /// original reply.
@@ -59,22 +61,23 @@ impl Idempotent {
         own < IDEMPOTENCY_OWNER_BYTES_MIN || own + others + reserved <= limit
     }
 
-    fn store_reply(&self, reply: Reply, map: &mut TtlMap) -> Result<(), Rejection> {
-        let (at, now_ms) = (KeyLocation::of(&self.reply_key), map.time_ms());
+    /// Returns the command that stores `reply`, the reply of the branch at `now_ms`, or `None` if it has applied nothing.
+    pub fn record_of(&self, reply: &Reply, now_ms: u64) -> Option<Set> {
+        let Reply::Branched { replies, .. } = reply else { return None };
+        if replies.iter().all(|reply| matches!(reply, Reply::Rejected(_))) || mutant!(SkipDeduplication) {
+            return None;
+        }
         let mut stored = Vec::new();
         put_u64(&mut stored, (self.request_digest >> 64) as u64);
         put_u64(&mut stored, self.request_digest as u64);
-        put_reply(&mut stored, &reply.shifted(-(now_ms as i64)));
-        let change = Change {
-            content: &Content::Octets,
-            value: RecordValue::Owned(stored.into()),
-            deadline: Some(now_ms + IDEMPOTENCY_TTL_MS),
-            created: map.admit(at, Condition::None)?.is_none(),
-            created_ms: now_ms,
-            modified_ms: now_ms,
-            is_lock: false,
-        };
-        map.write(at, change).map(drop)
+        put_reply(&mut stored, &reply.clone().shifted(-(now_ms as i64)));
+        Some(Set {
+            key: self.reply_key.clone(),
+            value: stored.into(),
+            content: Content::Octets,
+            expiry: Expiry::AfterMs(IDEMPOTENCY_TTL_MS),
+            condition: Condition::None,
+        })
     }
 }
 
@@ -84,6 +87,10 @@ impl CommandKind for Idempotent {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // A request whose keys span groups stores its reply in a transaction.
+        if map.txns.is_locked(&self.reply_key) {
+            return Err(Rejection::Locked);
+        }
         if let Some(found) = map.admit(KeyLocation::of(&self.reply_key), Condition::None)? {
             let (stored_len, reply) = (found.uncompressed_len() as usize, self.stored_reply(&found)?);
             map.budget.charge(stored_len)?;
@@ -93,11 +100,9 @@ impl CommandKind for Idempotent {
             return Err(Rejection::TooMany);
         }
         let result = self.branch.apply(map)?;
-        let Reply::Branched { replies, .. } = &result else { return Ok(result) };
-        let has_applied = !replies.iter().all(|reply| matches!(reply, Reply::Rejected(_)));
-        if has_applied && !mutant!(SkipDeduplication) {
+        if let Some(record) = self.record_of(&result, map.time_ms()) {
             // The branch has been applied, so a failure to store the reply must not reject the request.
-            let _ = self.store_reply(result.clone(), map);
+            let _ = record.apply(map);
         }
         Ok(result)
     }

@@ -87,7 +87,7 @@ impl CommandKind for ReleaseSlots {
 pub struct AcquireSlots {
     /// The transaction ID.
     pub id: TxnId,
-    /// This group's time in ms from before the source stopped serving; see [`Decide`](super::Decide).
+    /// This group's time in ms from before the source stopped serving; see [`Prepare::start_ms`](super::Prepare::start_ms).
     pub start_ms: u64,
     /// The source group, from which the slots migrate.
     pub from: GroupId,

@@ -99,8 +99,8 @@ pub use store::{Store, StoreQuery};
 pub use tags::{InvalidTags, Tags};
 pub(crate) use tags::{are_tags, tags_in};
 pub use txn::Txn;
-pub use txn_decision::{Decide, Forget, Resolve};
-pub use txn_prepare::{Finish, Prepare, TxnId};
+pub use txn_decision::{Forget, Resolve};
+pub use txn_prepare::{Finish, Prepare, TxnId, is_cleanup};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub use value_compression::CompressionThreshold;
 pub(crate) use value_compression::{decompress, uncompressed_len};
@@ -159,15 +159,13 @@ commands! {
     Flush,
     /// Compare keys, then apply one list of commands or the other.
     Branch,
-    /// Two-phase commit: dry-run this participant's commands and lock their keys.
+    /// Cross-group commit: compute the results of this participant's commands and lock their keys.
     Prepare,
-    /// Two-phase commit: commit or abort a prepared transaction.
+    /// Cross-group commit: commit or abort a prepared transaction.
     Finish,
-    /// Two-phase commit: apply the coordinator group's commands and record the commit.
-    Decide,
-    /// Two-phase commit: query the outcome of a transaction, aborting it if it is undecided.
+    /// Cross-group commit: query the state of a transaction, aborting it if it is not prepared.
     Resolve,
-    /// Two-phase commit: delete commit records that are no longer needed.
+    /// Cross-group commit: delete commit records that are no longer needed.
     Forget,
     /// Name the keyspace events of a key, within a transaction.
     Notify,

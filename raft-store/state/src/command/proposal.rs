@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
+use quorate_base::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandKind, Rejection, Reply};
@@ -142,7 +142,7 @@ pub(super) fn proposals(
 /// |---|---|
 /// | [`Reply::Recovered`] | The proposal was applied, with these replies |
 /// | `Reply::Decided(false)` | It was not applied, and from now on it never will be |
-/// | [`Rejection::Locked`] | It is in the same log entry as this command. Ask again |
+/// | [`Rejection::Locked`] | It is in the same log entry as this command, or in a transaction that has not finished. Ask again |
 /// | [`Rejection::Missing`] | Its record has expired, so the outcome is unknown |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recover {
@@ -156,6 +156,9 @@ impl CommandKind for Recover {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if map.txns.has_result_of(self.id) && !mutant!(RecoverIgnoresPrepared) {
+            return Err(Rejection::Locked);
+        }
         let now_ms = map.time_ms();
         map.sessions.recover(self.id, now_ms)
     }

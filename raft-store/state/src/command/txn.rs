@@ -7,14 +7,11 @@ use std::collections::BTreeMap;
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, WORK_BYTES_MAX};
+use quorate_base::limits::WORK_BYTES_MAX;
 
 use super::work::TxnWork;
-use super::{
-    Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply, TxnId,
-};
+use super::{Command, CommandCodec, CommandKind, Condition, Growth, Prepare, Rejection, Reply, TxnId};
 use crate::map::{KeyLocation, TtlMap};
-use crate::reply_budget::ReplyBudget;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
@@ -67,30 +64,8 @@ impl Txn {
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
 
-    /// Applies the commands to a scratch map, each with a budget of its own, so that none fails because of another.
-    /// Stops with [`Rejection::OverBudget`] once they have used up the budget of a log entry.
-    pub(super) fn apply_pipeline(&self, scratch: &mut TtlMap) -> Result<Reply, Rejection> {
-        self.check(scratch)?;
-        let mut replies = Vec::with_capacity(self.commands.len());
-        let (mut charged_bytes, mut work_bytes) = (0, 0);
-        for command in &self.commands {
-            scratch.budget = ReplyBudget::default();
-            replies.push(command.apply(None, scratch));
-            charged_bytes += scratch.budget.used_bytes();
-            work_bytes += scratch.budget.work_bytes();
-            if charged_bytes > ENTRY_BUDGET_BYTES {
-                break;
-            }
-        }
-        // The work counts towards the log entry even if it is discarded.
-        scratch.budget = ReplyBudget::default();
-        scratch.budget.record_work(work_bytes);
-        scratch.budget.charge_growth(charged_bytes.min(ENTRY_BUDGET_BYTES))?;
-        if charged_bytes > ENTRY_BUDGET_BYTES { Err(Rejection::OverBudget) } else { Ok(Reply::Many(replies)) }
-    }
-
     /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes all writes.
-    fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
+    pub(super) fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
         self.all_keys().try_for_each(|key| map.check_owner(key.slot()))?;
         // Otherwise a rename could delete its source without writing its destination.
         for id in self.commands.iter().filter_map(Command::staged_id) {
@@ -115,9 +90,7 @@ impl Command {
     /// Returns the transaction that the command is, or its share of one.
     pub(crate) fn txn(&self) -> Option<&Txn> {
         match self.without_delegation() {
-            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
-                Some(txn)
-            }
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) => Some(txn),
             _ => None,
         }
     }

@@ -1,11 +1,15 @@
-//! A participant's steps of two-phase commit: `prepare` and `finish`.
+//! The steps of a cross-group commit that lock and unlock keys: `prepare` and `finish`.
 
+use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
+use quorate_base::limits::ENTRY_BUDGET_BYTES;
+use quorate_base::mutant;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandCodec, CommandKind, Rejection, Reply, Txn};
-use crate::map::TtlMap;
+use super::{CommandCodec, CommandKind, Forget, Rejection, Reply, Txn};
+use crate::map::{Intents, TtlMap};
+use crate::reply_budget::ReplyBudget;
 
 /// The random ID of a cross-group transaction. Each attempt gets a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,22 +25,57 @@ pub(crate) fn txn_id(input: &mut Decoder) -> Result<TxnId, DecodeError> {
     Ok(TxnId(u128::from(input.u64()?) << u64::BITS | u128::from(input.u64()?)))
 }
 
-/// Dry-run commands and lock their keys until the transaction is decided. The reply is what the commands
-/// return if the transaction commits. If [`Txn`] rejects them, no key is locked.
+/// Compute the results of commands, and lock their keys. The transaction has committed once all its participants have
+/// applied this. The reply is what the commands return in that case. If it is a rejection, no key is locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepare {
     /// The transaction ID.
     pub id: TxnId,
-    /// The coordinator group, which records the commit decision.
-    pub coordinator: GroupId,
-    /// Whether the groups are prepared one at a time, in ascending order. Only then may a leader make the
-    /// command wait for locked keys, because the fixed order prevents deadlock.
-    pub in_order: bool,
+    /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and never commits.
+    pub participants: Vec<GroupId>,
+    /// This group's time in ms from before any participant was prepared. An earlier time is safe. The command is rejected
+    /// with [`Rejection::Aborted`] if it is too far in the past, because an abort record may have expired since.
+    pub start_ms: u64,
     /// Whether the commands are independent commands of pipelines, which have a reply budget each. If in total they
     /// exceed the budget of a log entry, the step is rejected with [`Rejection::OverBudget`], and the sender splits them.
     pub is_pipeline: bool,
     /// The commands on this group's keys.
     pub txn: Txn,
+}
+
+impl Prepare {
+    /// Creates a prepare without participants. No group asks for its outcome, so it is never too late.
+    pub fn lock(id: TxnId, txn: Txn) -> Self {
+        Self { id, participants: Vec::new(), start_ms: u64::MAX, is_pipeline: false, txn }
+    }
+
+    /// Runs the commands on one budget.
+    fn run_together(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Reply {
+        let replies = self.txn.commands.iter().map(|command| intents.run(command, map)).collect();
+        intents.scratch.events().replace_with_carried(0, &self.txn.commands);
+        Reply::Many(replies)
+    }
+
+    /// Runs each command with a budget of its own, so that none fails because of another. Stops with
+    /// [`Rejection::OverBudget`] once they have used up the budget of a log entry.
+    fn run_separately(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let mut replies = Vec::with_capacity(self.txn.commands.len());
+        let (mut charged_bytes, mut work_bytes) = (0, 0);
+        for command in &self.txn.commands {
+            map.budget = ReplyBudget::default();
+            replies.push(intents.run(command, map));
+            charged_bytes += map.budget.used_bytes();
+            work_bytes += map.budget.work_bytes();
+            if charged_bytes > ENTRY_BUDGET_BYTES {
+                break;
+            }
+        }
+        // The work counts towards the log entry even if it is discarded.
+        map.budget = ReplyBudget::default();
+        map.budget.record_work(work_bytes);
+        map.budget.charge_growth(charged_bytes.min(ENTRY_BUDGET_BYTES))?;
+        if charged_bytes > ENTRY_BUDGET_BYTES { Err(Rejection::OverBudget) } else { Ok(Reply::Many(replies)) }
+    }
 }
 
 impl CommandKind for Prepare {
@@ -45,51 +84,51 @@ impl CommandKind for Prepare {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        // Run on a scratch copy of the keys, so that nothing is visible before the commit. The locks keep the
-        // result valid until then.
-        let mut scratch = map.scratch_copy(&self.txn.all_keys().collect());
-        scratch.events().enable(map.events().is_enabled());
+        if !mutant!(AcceptLatePrepare) {
+            map.txns.check_can_commit(self.id, self.start_ms, map.time_ms())?;
+        }
+        // A share may have no keys. A group without slots may be about to be removed, and could then not be asked.
+        if map.owned().1.is_empty() {
+            return Err(Rejection::NotOwner);
+        }
+        self.txn.check(map)?;
+        let mut intents = Intents::new(&self.txn, map);
         let reply = if self.is_pipeline {
-            self.txn.apply_pipeline(&mut scratch)
+            self.run_separately(&mut intents, map)?
         } else {
-            self.txn.apply(&mut scratch)
+            self.run_together(&mut intents, map)
         };
-        map.budget = scratch.budget.clone();
-        let reply = reply?;
-        map.txns.prepare(
-            self.id,
-            self.coordinator,
-            &self.txn,
-            &scratch.keyspace,
-            &mut map.keyspace,
-            &map.invalidations,
-        )?;
-        map.staged.mark_prepared(self.id, &self.txn);
-        map.txns.defer_events(self.id, scratch.events().take());
+        map.prepare_txn(self, intents)?;
         Ok(reply)
     }
 }
 
 impl CommandCodec for Prepare {
     fn put(&self, out: &mut Vec<u8>) {
-        put_value(out, &(self.id, self.coordinator, self.in_order, self.is_pipeline));
+        put_value(out, &(self.id, &self.participants, self.start_ms, self.is_pipeline));
         self.txn.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (id, coordinator, in_order, is_pipeline) = input.value()?;
-        Ok(Self { id, coordinator, in_order, is_pipeline, txn: Txn::read(input)? })
+        let (id, participants, start_ms, is_pipeline) = input.value()?;
+        Ok(Self { id, participants, start_ms, is_pipeline, txn: Txn::read(input)? })
     }
 }
 
-/// Commit or abort a prepared transaction, and unlock its keys. An unknown ID is a no-op, so the command is
-/// safe to retry. Aborting the ID of a [staged value](super::Stage) drops that value.
+/// Commit or abort a prepared transaction, and unlock its keys. A commit leaves a record until [`Forget`]. An unknown ID is
+/// a no-op, so the command is safe to retry. Aborting the ID of a [staged value](super::Stage) drops that value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
     /// The transaction ID.
     pub id: TxnId,
     /// Whether to commit (`true`) or abort.
     pub commits: bool,
+}
+
+/// Returns whether encoded commands begin with a [`Finish`] or a [`Forget`]. Senders do not mix those with others.
+#[inline]
+pub fn is_cleanup(commands: &Bytes) -> bool {
+    matches!(commands.first(), Some(&(Finish::TAG | Forget::TAG)))
 }
 
 impl CommandKind for Finish {

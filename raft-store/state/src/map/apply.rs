@@ -331,7 +331,11 @@ impl TtlMap {
     /// staged for it.
     pub(crate) fn finish_txn(&mut self, id: TxnId, commits: bool) {
         self.staged.finish(id, commits, &mut self.keyspace);
-        if !commits {
+        if commits {
+            for (proposal, result) in self.txns.results_of(id) {
+                self.sessions.store_delegated(*proposal, self.keyspace.time_ms(), result.clone());
+            }
+        } else {
             self.incoming.drop_staged(Some(id), &mut self.keyspace);
         }
         let released =

@@ -87,6 +87,12 @@ impl TtlMap {
 
     #[inline(always)]
     fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
+        if matches!(part, ValuePart::Speculative)
+            && self.txns.has_locked_keys()
+            && let Some(intent) = self.txns.small_intent(key)
+        {
+            return intent;
+        }
         self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 

@@ -71,7 +71,7 @@ mod tests {
         assert!(!lease_survives(&[Command::Flush(Flush::all_slots(None))]));
         let two_phase = |commits| {
             let txn = Txn::new(Vec::new(), vec![delete(&key)]);
-            let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
+            let prepare = Prepare::lock(TxnId(1), txn);
             [Command::Prepare(prepare), Command::Finish(Finish { id: TxnId(1), commits })]
         };
         assert!(lease_survives(&two_phase(false)));

@@ -100,7 +100,7 @@ impl FoundRecord<'_> {
         if let Some(collection) = self.collection() {
             return self.collection_part(collection, part, budget);
         }
-        let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge);
+        let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge | ValuePart::Speculative);
         let shared = match self.large {
             Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
             Some(LargeValue::Bytes(bytes)) if !self.record.is_compressed => {
@@ -145,7 +145,9 @@ impl FoundRecord<'_> {
             _ => Bytes::new(),
         };
         let is_included = match part {
-            ValuePart::UnlessLarge => self.record.value_len <= SMALL_COLLECTION_BYTES_MAX,
+            ValuePart::UnlessLarge | ValuePart::Speculative => {
+                self.record.value_len <= SMALL_COLLECTION_BYTES_MAX
+            }
             part => *part == ValuePart::Full,
         };
         let len = if matches!(part, ValuePart::Preview) { collection.len() } else { self.record.value_len };

@@ -26,6 +26,9 @@ pub enum ValuePart {
     Call(CollectionCall),
     /// The entire value, but only the metadata of a large collection; see [`Entry::is_omitted`].
     UnlessLarge,
+    /// Like [`Self::UnlessLarge`], but a small write intent counts as the key's entry. Its transaction may abort, so this is
+    /// only for reads whose versions a commit validates.
+    Speculative,
     /// Executes these commands on a copy of a collection, and returns the encoded reply of the last. Returns no bytes
     /// if one is rejected, the replies exceed `DRY_RUN_REPLY_BYTES_MAX`, or the collection becomes empty.
     DryRun(Vec<CollectionCall>),
@@ -40,7 +43,7 @@ impl ValuePart {
     /// Returns the bytes of `value` that this selector requests.
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {
-            Self::Full | Self::UnlessLarge => value,
+            Self::Full | Self::UnlessLarge | Self::Speculative => value,
             Self::UpTo(bytes) if value.len() as u64 <= *bytes => value,
             Self::UpTo(_) | Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
             Self::Preview => &value[..value.len().min(PREVIEW_BYTES)],
@@ -65,6 +68,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
         }
         ValuePart::UnlessLarge => out.push(4),
         ValuePart::Preview => out.push(7),
+        ValuePart::Speculative => out.push(8),
         ValuePart::UpTo(bytes) => {
             out.push(6);
             put_varint(out, *bytes);
@@ -91,6 +95,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
         }
         6 => ValuePart::UpTo(input.varint()?),
         7 => ValuePart::Preview,
+        8 => ValuePart::Speculative,
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }

@@ -22,7 +22,7 @@ use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, task};
+use quorate_base::{GroupId, mutant, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof, ReadIndexError, wire};
 use quorate_node::Node;
@@ -264,7 +264,9 @@ impl Backups {
     pub(crate) async fn is_settled_since(&self, group: GroupId, version: u64) -> Result<bool> {
         let replica = self.confirmed_leader(group).await?;
         let map = replica.map().read();
-        Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
+        // A prepared transaction may have committed already.
+        let has_prepared = map.txns().has_prepared_txns() && !mutant!(BackupIgnoresPrepared);
+        Ok(!has_prepared && map.txns().last_commit() <= version)
     }
 
     async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {

@@ -159,15 +159,8 @@ impl SlotCopier {
         let result = self.copy_and_cut_over(&followed, to, id).await;
         let is_unknown = result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
         if !is_unknown {
-            let commits = result.is_ok();
-            let groups = if commits { vec![from] } else { vec![from, to] };
-            self.requests.resolver.resolve_later(DecidedTxn {
-                id,
-                commits,
-                groups,
-                decider: commits.then_some(to),
-                _round: None,
-            });
+            let decided = DecidedTxn { id, commits: result.is_ok(), groups: vec![from, to] };
+            self.requests.resolver.resolve_later(decided);
         }
         result
     }

@@ -125,7 +125,7 @@ impl MoveKind {
 }
 
 /// Returns the number of data groups for a cluster. While every node stores every key, a second group adds no
-/// capacity, and multi-key writes would need a two-phase commit. Beyond that, one group for each node gives all nodes
+/// capacity, and multi-key writes would need a cross-group commit. Beyond that, one group for each node gives all nodes
 /// the same number of replicas and leaderships.
 pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
     if nodes > replication_factor { nodes } else { 1 }

@@ -5,13 +5,13 @@ use quorate_base::GroupId;
 use quorate_common::api_types::OperationState;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
-use quorate_group::Batch;
 use quorate_node::{Read, ReadOk};
-use quorate_state::command::{Command, Decide, Expiry, Prepare, Txn, TxnId};
+use quorate_state::command::{Command, Expiry, TxnId};
 use quorate_state::map::ValuePart;
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster, read, set, until, write};
+use super::txn::prepare;
 use crate::ClusterNode;
 
 fn name_in(node: &ClusterNode, group: GroupId) -> String {
@@ -46,41 +46,26 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     let cluster = TestCluster::start().await;
     let follower = follower_of(&cluster, 1).await;
     let (locked, other) = (name_in(follower, 1), name_in(follower, 3));
-    let start_ms = write(follower, set(&other, "old")).await.unwrap().time_ms;
-    write(follower, set(&locked, "old")).await.unwrap();
-    let txn = |name: &str| Txn::new(Vec::new(), vec![set(name, "new")]);
-    let id = TxnId(1);
-    let prepare = Command::Prepare(Prepare {
-        id,
-        coordinator: 3,
-        in_order: false,
-        is_pipeline: false,
-        txn: txn(&locked),
-    });
-    let decide =
-        Command::Decide(Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) });
-    for (group, step) in [(1, prepare), (3, decide)] {
-        follower.control.requests.writer.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+    for name in [&locked, &other] {
+        write(follower, set(name, "old")).await.unwrap();
+    }
+    for name in [&locked, &other] {
+        prepare(follower, TxnId(1), &key(name)).await;
     }
     // On a loaded machine, the transaction may have been aborted as overdue.
     let decided = read(follower, &other, Consistency::Linearizable).await.unwrap().unwrap();
     assert_value(follower, &locked, Some(if decided == "new" { "new" } else { "old" })).await;
 }
 
-/// The transaction is acknowledged after its decision, and nothing tells the participant here. So `WATCH` finds it
-/// undecided, as it can when it follows the transaction in a pipeline (seed 340665190 of the differential test).
+/// The transaction is acknowledged after its prepares, and nothing tells the participants here. So `WATCH` finds it
+/// unfinished, as it can when it follows the transaction in a pipeline (seed 340665190 of the differential test).
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     let cluster = TestCluster::start().await;
     let node = follower_of(&cluster, 1).await;
     let (written, other) = (name_in(node, 1), name_in(node, 3));
-    let start_ms = write(node, set(&other, "old")).await.unwrap().time_ms;
-    let txn = |name: &str| Txn::new(Vec::new(), vec![set(name, "new")]);
-    let id = TxnId(1);
-    let prepare = Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn: txn(&written) };
-    let decide = Decide { id, start_ms, participants: vec![1], in_order: false, txn: txn(&other) };
-    for (group, step) in [(1, Command::Prepare(prepare)), (3, Command::Decide(decide))] {
-        node.control.requests.writer.write_group(group, Batch::new(&[step]), within(LONG)).await.unwrap();
+    for name in [&written, &other] {
+        prepare(node, TxnId(1), &key(name)).await;
     }
     let missing = key(&format!("{{{written}}}missing"));
     let watch = Read::new(missing.clone(), Consistency::Linearizable, ValuePart::Metadata);

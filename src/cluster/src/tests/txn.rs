@@ -7,9 +7,8 @@ use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::Read;
-use quorate_node::limits::TXN_OVERDUE;
 use quorate_state::command::{
-    Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
+    Branch, Command, Condition, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
 };
 use quorate_state::map::ValuePart;
 
@@ -162,64 +161,42 @@ async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
     let single = SingleNode::start().await;
     let requests = &single.control().requests;
     let keys = one_of_each_group(&single.node);
-    let start_ms = harness::write(&single.node, set(&keys[2], "old")).await.unwrap().time_ms;
     let (slow, abandoned) = (TxnId(1), TxnId(2));
     let _heartbeats = requests.resolver.send_txn_heartbeats(slow);
     let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
     for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
-        let txn = txn(&[], vec![set(key, "new")]);
-        let prepare =
-            Command::Prepare(Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn });
-        requests.writer.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+        prepare(&single.node, id, key).await;
     }
     // This write waits until the later transaction is aborted, so the earlier one is overdue too.
     harness::write(&single.node, set(&other, "free")).await.unwrap();
-    let decide = Decide { id: slow, start_ms, participants: vec![1], in_order: false, txn: txn(&[], vec![]) };
-    let decided =
-        requests.writer.write_group(3, Batch::new(&[Command::Decide(decide)]), within(LONG)).await.unwrap();
-    assert_eq!(decided.replies, [Reply::Many(Vec::new())]);
+    assert!(matches!(prepare(&single.node, slow, &keys[2]).await, Reply::Many(_)));
 }
 
-/// The coordinator fails either before or after the decision.
+/// Prepares a write of "new" to a key, in a transaction of groups 1 and 3 that has no coordinator.
+pub(super) async fn prepare(node: &ClusterNode, id: TxnId, key: &Key) -> Reply {
+    let prepare = Prepare { participants: vec![1, 3], ..Prepare::lock(id, txn(&[], vec![set(key, "new")])) };
+    let (group, batch) = (node.group_of(key).unwrap(), Batch::new(&[Command::Prepare(prepare)]));
+    node.control.requests.writer.write_group(group, batch, within(LONG)).await.unwrap().replies.remove(0)
+}
+
+/// The coordinator fails either before or after the last prepare.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn groups_resolve_abandoned_transactions() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
-    let requests = &node.control.requests;
     let keys = one_of_each_group(node);
-    for (number, is_decided) in [(1, false), (2, true)] {
-        let id = TxnId(number);
-        let old = harness::write(node, set(&keys[0], "old")).await.unwrap();
-        let txn = |index: usize| txn(&[], vec![set(&keys[index], "new")]);
-        let prepare = Command::Prepare(Prepare {
-            id,
-            coordinator: 3,
-            in_order: false,
-            is_pipeline: false,
-            txn: txn(0),
-        });
-        requests.writer.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
-        let decide = Command::Decide(Decide {
-            id,
-            start_ms: old.time_ms,
-            participants: vec![1],
-            in_order: false,
-            txn: txn(2),
-        });
-        if is_decided {
-            requests
-                .writer
-                .write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG))
-                .await
-                .unwrap();
+    for (id, are_all_prepared) in [(TxnId(1), false), (TxnId(2), true)] {
+        harness::write(node, set(&keys[0], "old")).await.unwrap();
+        let heartbeats = node.control.requests.resolver.send_txn_heartbeats(id);
+        prepare(node, id, &keys[0]).await;
+        if are_all_prepared {
+            prepare(node, id, &keys[2]).await;
         }
-        let started = std::time::Instant::now();
-        let expected = if is_decided { "new" } else { "old" };
-        assert_eq!(values(node, &keys[..1]).await, some(&[expected]));
-        assert!(started.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", started.elapsed());
-        if !is_decided {
-            let late = requests.writer.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
-            assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "the transaction was aborted");
+        drop(heartbeats);
+        let expected = if are_all_prepared { ["new", "", "new"] } else { ["old", "", ""] };
+        assert_eq!(values(node, &keys).await, some(&expected));
+        if !are_all_prepared {
+            assert_eq!(prepare(node, id, &keys[2]).await, Reply::Rejected(Rejection::Aborted));
         }
     }
 }

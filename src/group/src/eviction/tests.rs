@@ -201,13 +201,7 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     (0..300).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn::new(Vec::new(), keys.iter().map(delete).collect());
-    cache.apply(&[Command::Prepare(Prepare {
-        id: TxnId(1),
-        coordinator: 2,
-        in_order: false,
-        is_pipeline: false,
-        txn,
-    })]);
+    cache.apply(&[Command::Prepare(Prepare::lock(TxnId(1), txn))]);
     let own = GroupNamespaceQuota {
         eviction: EvictionPolicy::Lru,
         bytes_max: u64::MAX,

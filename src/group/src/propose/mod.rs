@@ -6,15 +6,18 @@
 //! batch is never proposed twice.
 
 mod async_ack;
+mod cleanup;
 pub(crate) mod throttle;
 
 use std::borrow::Borrow;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_ack::{AsyncWrites, BacklogTicket};
 use bytes::Bytes;
+use cleanup::{Cleanup, finished_by};
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
@@ -27,16 +30,19 @@ use quorate_common::trace::{RequestStats, TARGET};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, SkipVersions, TaggedProposal, encode_commands,
+    is_cleanup,
 };
 use quorate_util::clock::wall_ms;
 use raft_store::types::{LeaderId, TypeConfig};
 use throttle::WriteThrottle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tracing::Span;
 
 use crate::leadership::{Leadership, NotLeader};
-use crate::limits::{PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
+use crate::limits::{
+    CLEANUP_DELAY, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
+};
 use crate::snapshot::throttle::SnapshotThrottle;
 
 /// The random id of a transaction's latches. It is the same in all groups.
@@ -75,8 +81,9 @@ pub struct Batch {
     encoded_here: bool,
     /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
     pub is_txn_step: bool,
-    /// Whether the step settles an outcome. It may unlock a key for which other writes wait, so it is not joined with them.
-    pub settles_outcome: bool,
+    /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes wait until their
+    /// deadline.
+    pub patience: Option<Duration>,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
     /// The latches that the sender holds. Such a batch never waits for a key.
@@ -115,6 +122,7 @@ impl Batch {
         Self {
             request_starts,
             is_txn_step: batches.iter().any(|batch| batch.is_txn_step),
+            patience: batches.iter().filter_map(|batch| batch.patience).min(),
             encoded_here: batches.iter().all(|batch| batch.encoded_here),
             replication: batches.iter().map(|batch| batch.replication).min().unwrap_or_default(),
             ..Self::encoded(commands.into(), count as usize)
@@ -126,12 +134,16 @@ impl Batch {
         !self.request_starts.is_empty()
     }
 
+    /// Returns whether this consists of `Finish` and `Forget` commands, which wait for another batch to share its entry.
+    pub fn is_cleanup(&self) -> bool {
+        is_cleanup(&self.commands)
+    }
+
     /// Encodes commands as a batch.
     pub fn new<C: Borrow<Command>>(commands: &[C]) -> Self {
         let is_txn_step = commands.iter().any(|command| command.borrow().is_txn_step());
         Self {
             is_txn_step,
-            settles_outcome: commands.iter().any(|command| command.borrow().settles_outcome()),
             ..Self::encoded(encode_commands(commands.iter().map(Borrow::borrow)), commands.len())
         }
     }
@@ -143,7 +155,7 @@ impl Batch {
             count: count as u32,
             encoded_here: true,
             is_txn_step: false,
-            settles_outcome: false,
+            patience: None,
             replication: ReplicationMode::Sync,
             latch: None,
             request_starts: Vec::new(),
@@ -159,6 +171,11 @@ impl Batch {
     /// Marks the batch as the commit of a latch holder.
     pub fn with_latch(self, latch: Option<LatchId>) -> Self {
         Self { latch, ..self }
+    }
+
+    /// Sets [`Self::patience`].
+    pub fn with_patience(self, patience: Option<Duration>) -> Self {
+        Self { patience, ..self }
     }
 
     fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
@@ -194,6 +211,7 @@ type TimedResult = (ProposeResult, Duration);
 #[derive(Clone)]
 pub(crate) struct Batcher {
     pub(crate) async_writes: Arc<AsyncWrites>,
+    pub(crate) cleanup: Arc<Cleanup>,
     pub(crate) throttle: Arc<WriteThrottle>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
@@ -220,7 +238,10 @@ impl Batcher {
         });
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
         let throttle = Arc::new(WriteThrottle::default());
+        let cleanup = Arc::new(Cleanup::default());
         let worker = BatchWorker {
+            cleanup: cleanup.clone(),
+            received: VecDeque::new(),
             throttle: throttle.clone(),
             snapshot_throttle,
             ready_leader: None,
@@ -232,7 +253,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
-        Self { async_writes, throttle, queue, queued }
+        Self { async_writes, cleanup, throttle, queue, queued }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -255,10 +276,12 @@ impl Batcher {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
+        let finished = batch.is_cleanup().then(|| finished_by(&batch));
         let enqueue = |batch, ticket| slot.send(Proposal { batch, since, span, ticket, reply });
         if let Some(replies) = self.async_writes.admit(batch, since, enqueue) {
             return Ok(replies);
         }
+        let _finishing = finished.map(|ids| self.cleanup.mark(ids));
         let (outcome, queued) = result_rx
             .await
             .unwrap_or_else(|_| (Err(ProposeError::Unknown("the node is stopping".into())), Duration::ZERO));
@@ -302,6 +325,9 @@ struct BatchWorker {
     ready_leader: Option<LeaderId>,
     leadership: Leadership,
     proposals: mpsc::Receiver<Proposal>,
+    /// The proposals that arrived while clean-up waited for a carrier. They precede those in the channel.
+    received: VecDeque<Proposal>,
+    cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
     throttle: Arc<WriteThrottle>,
@@ -323,7 +349,16 @@ pub(crate) type Waiters = Vec<Waiter>;
 
 impl BatchWorker {
     async fn run(mut self) {
-        while let Some(first) = self.proposals.recv().await {
+        loop {
+            let next = if self.received.is_empty() {
+                self.proposals.recv().await
+            } else {
+                self.received.pop_front()
+            };
+            let Some(first) = next else { return };
+            if first.batch.is_cleanup() && self.received.is_empty() {
+                self.await_carrier(first.since + CLEANUP_DELAY).await;
+            }
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.throttle.admit().await;
             self.leadership.await_lease().await;
@@ -335,6 +370,25 @@ impl BatchWorker {
                 Err(NotLeader(hint)) => self.reject_queued(first, &ProposeError::NotLeader(hint)),
             }
         }
+    }
+
+    /// Waits for a proposal that is not clean-up, unless a request waits for the clean-up.
+    async fn await_carrier(&mut self, until: Instant) {
+        while self.received.back().is_none_or(|last| last.batch.is_cleanup()) {
+            tokio::select! {
+                biased;
+                () = sleep_until(until) => return,
+                () = self.cleanup.expedited() => return,
+                next = self.proposals.recv() => match next {
+                    Some(proposal) => self.received.push_back(proposal),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn next_queued(&mut self) -> Option<Proposal> {
+        self.received.pop_front().or_else(|| self.proposals.try_recv().ok())
     }
 
     /// Returns this node's leadership once it is ready for proposals. A leader that may lack committed
@@ -368,7 +422,7 @@ impl BatchWorker {
 
     fn reject_queued(&mut self, first: Proposal, error: &ProposeError) {
         let mut next = Some(first);
-        while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
+        while let Some(proposal) = next.take().or_else(|| self.next_queued()) {
             self.on_dequeued(&proposal);
             let _ = proposal.reply.send((Err(error.clone()), proposal.since.elapsed()));
         }
@@ -390,7 +444,10 @@ impl BatchWorker {
     }
 
     async fn propose(&mut self, leader: LeaderId, first: Proposal, permit: OwnedSemaphorePermit) {
-        let (entry, waiters) = self.pack(first);
+        let proposals = self.take_for_entry(first);
+        // Clean-up that has found no carrier must not cost the next write a round trip.
+        let permit = proposals.iter().any(|proposal| !proposal.batch.is_cleanup()).then_some(permit);
+        let (entry, waiters) = self.pack(proposals);
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
         self.throttle.charge(entry.as_bytes().len());
@@ -445,7 +502,7 @@ impl BatchWorker {
     fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
         let (mut commands, mut bytes) = (0, 0);
         let (mut taken, mut next) = (Vec::new(), Some(first));
-        while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
+        while let Some(proposal) = next.take().or_else(|| self.next_queued()) {
             self.on_dequeued(&proposal);
             commands += proposal.batch.count as usize;
             bytes += proposal.batch.commands.len();
@@ -460,13 +517,13 @@ impl BatchWorker {
         taken
     }
 
-    /// Packs `first` and as many queued proposals as fit into one entry. If the group is over its quota, an
+    /// Packs proposals into one entry. If the group is over its quota, an
     /// eviction command is appended; its reply has no waiter.
-    fn pack(&mut self, first: Proposal) -> (CommandBatch, Waiters) {
+    fn pack(&self, proposals: Vec<Proposal>) -> (CommandBatch, Waiters) {
         let mut packer = BatchBuilder::new();
         let mut waiters = Waiters::new();
         let (now, mut needs_sync) = (Instant::now(), false);
-        for proposal in self.take_for_entry(first) {
+        for proposal in proposals {
             let Proposal { batch, since, span, ticket, reply } = proposal;
             needs_sync |= batch.replication == ReplicationMode::Sync;
             let queued = now.saturating_duration_since(since);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::mutant;
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{Entry, KeyPage, KeyRead, Lookup, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart};
@@ -154,7 +155,7 @@ impl Reads {
         query: &GroupQuery<impl Borrow<Key>>,
         now_ms: u64,
     ) -> Result<QueryResult, ReadIndexError> {
-        let mut ticket = None;
+        let (mut ticket, _expedited) = (None, self.batcher.cleanup.expedite());
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
             match self.try_read(query, now_ms) {
@@ -163,7 +164,9 @@ impl Reads {
                 ReadAttempt::Undecided => self.applied(next).await?,
                 ReadAttempt::Overtaken(keys) => {
                     // Transactions that follow each other could starve the read.
-                    ticket = ticket.or_else(|| self.latches.hold_back_prepares(keys));
+                    if ticket.is_none() && !mutant!(StarveReaders) {
+                        ticket = self.latches.hold_back_prepares(keys);
+                    }
                     self.applied(next).await?;
                 }
             }

@@ -4,22 +4,24 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::poll;
-use quorate_state::command::{Command, Expiry, Finish, Get, Invalidate, Invalidation, Prepare, Txn, TxnId};
+use quorate_state::command::{
+    Command, Expiry, Finish, Get, Invalidate, Invalidation, Prepare, Reply, Txn, TxnId,
+};
 use quorate_state::map::{Lookup, SlotSet, ValuePart};
 use tokio::time::timeout;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::{Batch, Contended, GroupQuery, LeadershipProof};
+use crate::{Batch, GroupQuery, LeadershipProof};
 
 /// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);
 /// A lease in ms that keeps the leader on a busy machine.
 const LEASE: u64 = 10_000;
 
-fn prepare(id: u128, in_order: bool, command: Command) -> Command {
+fn prepare(id: u128, command: Command) -> Command {
     let txn = Txn::new(Vec::new(), vec![command]);
-    Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order, is_pipeline: true, txn })
+    Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(id), txn) })
 }
 
 fn commit(id: u128) -> Command {
@@ -30,13 +32,12 @@ fn commit(id: u128) -> Command {
 async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
     let rig = TestGroup::start(3, with_lease(LEASE)).await;
     let leader = rig.at(rig.leader().await);
-    let reader = |id, in_order| prepare(id, in_order, Command::Get(Get::full(key("key"))));
-    let locking = Batch::new(&[set_for("key", 1, Expiry::AfterMs(10)), reader(1, false)]);
+    let reader = |id| prepare(id, Command::Get(Get::full(key("key"))));
+    let locking = Batch::new(&[set_for("key", 1, Expiry::AfterMs(10)), reader(1)]);
     let deadline = leader.propose(locking).await.unwrap().time_ms + 10;
     until("the deadline passes", || leader.now_ms() > deadline).await;
-    let (unordered, ordered) = (Batch::new(&[reader(2, false)]), Batch::new(&[reader(3, true)]));
-    assert_eq!(leader.latches().await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
-    let mut waiting = pin!(leader.latches().await_keys(&ordered));
+    let next = Batch::new(&[reader(2)]);
+    let mut waiting = pin!(leader.latches().await_keys(&next));
     assert!(poll!(&mut waiting).is_pending());
     rig.write(&VOTERS, commit(1)).await;
     soon(waiting).await.unwrap();
@@ -47,7 +48,7 @@ async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
 async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
     let rig = TestGroup::start(3, with_lease(LEASE)).await;
     let leader = rig.at(rig.leader().await);
-    rig.write(&VOTERS, prepare(1, false, set("slow", 1))).await;
+    rig.write(&VOTERS, prepare(1, set("slow", 1))).await;
     let query = GroupQuery::Keys(["slow", "first", "second"].map(|name| (key(name), ValuePart::Full)).into());
     let mut reading = pin!(async {
         loop {
@@ -58,8 +59,8 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
         }
     });
     assert!(timeout(WHILE, &mut reading).await.is_err());
-    // Another group decides this transaction, and its client sends the next write before the keys are unlocked.
-    rig.write(&VOTERS, prepare(2, false, set("first", 1))).await;
+    // This transaction commits, and its client sends the next write before the keys are unlocked.
+    rig.write(&VOTERS, prepare(2, set("first", 1))).await;
     rig.write(&VOTERS, set("second", 1)).await;
     rig.write(&VOTERS, commit(1)).await;
     assert!(timeout(WHILE, &mut reading).await.is_err());
@@ -71,29 +72,21 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
 async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
     let rig = TestGroup::start(3, with_lease(LEASE)).await;
     let leader = rig.at(rig.leader().await);
-    let reader = |id, in_order, name: &str| {
+    let reader = |id, name: &str| {
         let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key(name)))]);
-        Batch::new(&[Command::Prepare(Prepare {
-            id: TxnId(id),
-            coordinator: 2,
-            in_order,
-            is_pipeline: false,
-            txn,
-        })])
+        Batch::new(&[Command::Prepare(Prepare::lock(TxnId(id), txn))])
     };
     let invalidations = vec![Invalidation::Prefix(key("key").namespace(), "k".into())];
     let invalidate = Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations });
     for (id, command) in [(1, set("key", 1)), (2, invalidate)] {
-        leader.propose(reader(id, true, "key")).await.unwrap();
+        leader.propose(reader(id, "key")).await.unwrap();
         until("the key is locked", || leader.leadership.applied.has_locked_keys()).await;
         let write = Batch::new(&[command]);
         let mut writing = pin!(leader.latches().await_keys(&write));
         assert!(poll!(&mut writing).is_pending());
-        let (unordered, ordered, other) =
-            (reader(3, false, "key"), reader(4, true, "key"), reader(5, false, "other"));
-        assert_eq!(leader.latches().await_keys(&unordered).await.unwrap_err(), Contended::WouldDeadlock);
+        let (next, other) = (reader(4, "key"), reader(5, "other"));
         assert!(leader.latches().await_keys(&other).await.unwrap().is_empty());
-        let mut reading = pin!(leader.latches().await_keys(&ordered));
+        let mut reading = pin!(leader.latches().await_keys(&next));
         assert!(poll!(&mut reading).is_pending());
         rig.write(&VOTERS, commit(id)).await;
         let tickets = soon(writing).await.unwrap();
@@ -101,4 +94,21 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
         drop(tickets);
         soon(reading).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn prepare_does_not_wait_for_a_lock_whose_finish_is_queued() {
+    let rig = TestGroup::start(3, with_lease(LEASE)).await;
+    let leader = rig.at(rig.leader().await);
+    rig.write(&VOTERS, prepare(1, set("key", 1))).await;
+    until("the key is locked", || leader.leadership.applied.has_locked_keys()).await;
+    let next = Batch::new(&[prepare(2, set("key", 2))]);
+    let mut waiting = pin!(leader.latches().await_keys(&next));
+    assert!(poll!(&mut waiting).is_pending());
+    let mut finishing = pin!(leader.propose(Batch::new(&[commit(1)])));
+    assert!(poll!(&mut finishing).is_pending());
+    assert!(poll!(&mut waiting).is_ready());
+    let replies = leader.propose(next.clone()).await.unwrap().replies;
+    assert!(matches!(replies[..], [Reply::Many(_)]), "{replies:?}");
+    finishing.await.unwrap();
 }

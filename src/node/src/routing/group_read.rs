@@ -10,13 +10,15 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_group::{Group, LeadershipProof, ReadIndexError};
+use quorate_group::{Group, GroupQuery, LeadershipProof, ReadIndexError};
 use quorate_net::transport::CallError;
+use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
 use super::Router;
 use super::follower_read::ReadIndexClient;
+use super::group_times::GroupTimes;
 use super::router::{Attempt, attempt_of, queue_full, record_forwarded};
 use super::stale_read::MonotonicReads;
 use crate::deadline::{left, millis_until};
@@ -32,6 +34,7 @@ pub struct Reader {
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     pub(super) monotonic: MonotonicReads,
     pub(crate) versions: KnownVersions,
+    pub(crate) group_times: GroupTimes,
 }
 
 impl Reader {
@@ -42,6 +45,7 @@ impl Reader {
             read_indexes,
             monotonic: MonotonicReads::default(),
             versions: KnownVersions::default(),
+            group_times: GroupTimes::default(),
         }
     }
 
@@ -90,6 +94,12 @@ impl Reader {
         read: &GroupRead<impl ToRead>,
     ) -> Option<GroupResponse> {
         if self.router.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
+            return None;
+        }
+        // The next script on the same keys would conflict with its predecessor, so it reads at the leader.
+        if matches!(&read.query, GroupQuery::Keys(keys) if matches!(keys.first(), Some((_, ValuePart::Speculative))))
+            && self.group_times.is_ahead_of(replica)
+        {
             return None;
         }
         let reached = self.monotonic.reached(read.group);

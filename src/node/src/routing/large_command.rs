@@ -79,6 +79,7 @@ impl Writer {
         // An `async` write has no proposal id, so a leader change would make its outcome unknown.
         let apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
+            .with_patience(batch.patience)
             .with_replication(batch.replication.min(ReplicationMode::SemiSync));
         drop(batch);
         let written = self.write_entry(group, apply, deadline).await?;

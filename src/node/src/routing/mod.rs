@@ -7,6 +7,7 @@ mod flush;
 mod follower_read;
 mod group_commit;
 mod group_read;
+mod group_times;
 pub(crate) mod heavy_read;
 mod keyspace;
 pub(crate) mod large_command;
@@ -51,7 +52,7 @@ pub struct Requests {
     pub writer: Arc<Writer>,
     /// The clean-up of transactions.
     pub resolver: Arc<Resolver>,
-    /// Two-phase commit.
+    /// Cross-group commits.
     pub coordinator: Arc<Coordinator>,
     /// The counts and latencies of reads and writes.
     pub operations: OperationMetrics,

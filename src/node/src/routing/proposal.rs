@@ -28,7 +28,7 @@ use super::Writer;
 use super::large_command::staged_batch;
 use super::router::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
 use crate::deadline::{left, millis_until};
-use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE};
+use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use crate::txn::contention_timeout;
@@ -107,7 +107,7 @@ impl Writer {
     /// leader responds before the deadline, or if the batch is `async`.
     ///
     /// The values in the replies may be compressed. Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
-    pub(super) async fn write_entry(
+    pub(crate) async fn write_entry(
         &self,
         group: GroupId,
         mut batch: Batch,
@@ -121,7 +121,12 @@ impl Writer {
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
-            match (self.router.until_done(group, deadline, attempt).await, &proposal) {
+            // A transaction does not keep the keys of other groups locked while this one has no leader.
+            let route_by = match batch.patience {
+                Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),
+                None => deadline,
+            };
+            match (self.router.until_done(group, route_by, attempt).await, &proposal) {
                 (Ok(replies), _)
                     if replies.replies.first() == Some(&Reply::Rejected(Rejection::NotAdmitted)) =>
                 {
@@ -136,7 +141,7 @@ impl Writer {
                     if error.outcome == Some(Outcome::Unknown) && Instant::now() + ROUTE_PAUSE < deadline =>
                 {
                     mutant!(RetryProposed => continue);
-                    mutant!(DecideTwice => if batch.is_txn_step { return Err(error) });
+                    mutant!(CommitTwice => if batch.is_txn_step { return Err(error) });
                     // Recovery is rare, so its state is kept out of the future of every write.
                     if let Some(replies) = Box::pin(self.recover(group, proposal.id(), deadline)).await? {
                         return Ok(replies);
@@ -256,12 +261,17 @@ impl Writer {
             return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
         }
         let waiting = replica.latches().await_keys(executed);
-        let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
+        let wait_until = wait_deadline(deadline);
+        let give_up_at = batch.patience.and_then(|patience| Instant::now().checked_add(patience));
+        let give_up_at = give_up_at.filter(|&at| at < wait_until);
+        let locked = || {
+            let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
+            Ok(Replies { time_ms: replica.now_ms(), replies })
+        };
+        let _tickets = match timeout_at(give_up_at.unwrap_or(wait_until), waiting).await {
             Ok(Ok(tickets)) => tickets,
-            Ok(Err(Contended::WouldDeadlock)) => {
-                let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
-                return Ok(Replies { time_ms: replica.now_ms(), replies });
-            }
+            Ok(Err(Contended::WouldDeadlock)) => return locked(),
+            Err(_) if give_up_at.is_some() => return locked(),
             Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
             // The sender of a joined batch resends its writes separately.
             Ok(Err(Contended::Joined)) | Err(_) => {
@@ -270,7 +280,7 @@ impl Writer {
         };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();
-        let _round = self.group_commit.join(requests);
+        let _round = (!batch.is_cleanup()).then(|| self.group_commit.join(requests));
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => {

@@ -182,6 +182,9 @@ impl Reader {
         let Some(replica) = self.router.storage.replicas.get(group).filter(|_| is_ready) else {
             return Vec::new();
         };
+        if may_be_stale && self.group_times.is_ahead_of(&replica) {
+            return Vec::new();
+        }
         trace::record(|stats| stats.group = Some(group));
         replica.reads().read_at_once(
             reads,
@@ -201,8 +204,8 @@ impl Reader {
         )
     }
 
-    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys, and the
-    /// values are small.
+    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys and
+    /// this node's prepares, and the values are small.
     pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
         let (mut found, mut bytes) = (Vec::with_capacity(reads.len()), 0);
         for read in reads.chunks(1) {

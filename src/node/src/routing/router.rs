@@ -70,7 +70,7 @@ impl Router {
         self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }
 
-    pub(super) fn is_removed(&self, group: GroupId) -> bool {
+    pub(crate) fn is_removed(&self, group: GroupId) -> bool {
         self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 

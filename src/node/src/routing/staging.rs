@@ -57,8 +57,7 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         let Some(resolver) = &self.resolver else { return };
-        let abort =
-            DecidedTxn { id: self.id, commits: false, groups: vec![self.group], decider: None, _round: None };
+        let abort = DecidedTxn { id: self.id, commits: false, groups: vec![self.group] };
         // If the queue is full, the leader drops the value once it has stalled.
         let _ = resolver.try_send(abort);
     }

@@ -52,8 +52,6 @@ enum Class {
     Async,
     /// Steps conflict more often than other writes, and a batch that would wait for a key is sent again in parts.
     TxnStep,
-    /// These never wait, and may unlock a key for which the other classes wait.
-    SettlesOutcome,
 }
 
 #[derive(Debug)]
@@ -73,8 +71,6 @@ impl Class {
             || ApplyStaged::first_of(&request.commands).is_some();
         if is_staged || request.latch.is_some() || request.count == 0 {
             None
-        } else if request.settles_outcome {
-            Some(Self::SettlesOutcome)
         } else if request.is_txn_step {
             Some(Self::TxnStep)
         } else if request.replication == ReplicationMode::Async {
@@ -205,6 +201,10 @@ impl Writer {
         batch: Batch,
         deadline: Instant,
     ) -> Forwarded<Replies> {
+        // Clean-up is no request of a client, and the next write to its keys waits until it is queued.
+        if batch.is_cleanup() {
+            return self.propose_local(group, batch, 0, deadline).await;
+        }
         self.group_commit.arrive();
         if !is_urgent(&batch, batch.commands.len()) {
             self.group_commit.next().await;
@@ -231,7 +231,7 @@ mod tests {
 
     use bytes::Bytes;
     use quorate_base::key::Key;
-    use quorate_state::command::{Command, Condition, Delete, Finish, Prepare, Txn, TxnId};
+    use quorate_state::command::{Command, Condition, Delete, Prepare, Txn, TxnId};
 
     use super::*;
 
@@ -245,14 +245,12 @@ mod tests {
     fn only_requests_of_one_group_and_class_are_joined() {
         let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
         let txn = Txn::new(Vec::new(), vec![plain.clone()]);
-        let prepare = Prepare { id: TxnId(2), coordinator: 2, in_order: true, is_pipeline: false, txn };
-        let finish = Command::Finish(Finish { id: TxnId(1), commits: true });
+        let prepare = Prepare::lock(TxnId(2), txn);
         let plain = Batch::new(slice::from_ref(&plain));
         let classes = [
             plain.clone(),
             plain.clone().with_replication(ReplicationMode::Async),
             Batch::new(&[Command::Prepare(prepare)]),
-            Batch::new(&[finish]),
         ];
         for first in &classes {
             for second in &classes {

@@ -100,15 +100,15 @@ pub(crate) fn put_write(
 ) -> Bytes {
     forward(trace, |out| {
         put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch));
-        put_value(out, &(&batch.request_starts, &batch.tag));
+        put_value(out, &(&batch.request_starts, &batch.tag, batch.patience));
         put_bytes(out, &batch.commands);
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
-    let (request_starts, tag) = input.value()?;
-    let mut batch = Batch::received(input.bytes()?, count).with_latch(latch);
+    let (request_starts, tag, patience) = input.value()?;
+    let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_patience(patience);
     (batch.request_starts, batch.tag) = (request_starts, tag);
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }

@@ -7,12 +7,17 @@ use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_state::command::{Branch, Command, Condition, MoveElement, Reply, Txn};
+use quorate_group::Batch;
+use quorate_state::command::{
+    Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn, TxnId,
+};
 use quorate_state::map::{DryRun, Entry, ValuePart};
+use quorate_util::random;
 use tokio::time::Instant;
 
 use super::optimistic::OptimisticTxn;
-use super::{Attempt, CommitOptions, GroupReplies, GroupShare, Locking, contention_timeout, not_applied};
+use super::prepares::{Locking, Prepares};
+use super::{Attempt, CommitOptions, GroupShare, contention_timeout, not_applied};
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
 use crate::routing::Requests;
 use crate::routing::fetch::Fetched;
@@ -22,8 +27,8 @@ use crate::{Delegation, Latches, Node, Read, ReadOk, WriteOk};
 impl Node {
     /// Commits a transaction, and releases its latches.
     ///
-    /// With latches or a delegation, the commit does not wait for keys that others have latched or locked, because that
-    /// could deadlock. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
+    /// With latches, the commit does not wait for keys that others have latched or locked, because that could deadlock. With
+    /// a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
     /// If a delegated commit is rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its
     /// own part.
     pub async fn commit(
@@ -43,7 +48,7 @@ impl Node {
             requests.writer.admission.check_rate_limits(namespace.into_iter())?;
             let options = CommitOptions {
                 latch: latches.as_ref().map(|latches| latches.id),
-                pipeline: None,
+                prepare_by: None,
                 delegation,
             };
             let result = requests.coordinator.commit_as(&txn, options, deadline).await;
@@ -78,9 +83,9 @@ impl Requests {
     }
 
     /// Moves an element to a collection in another group. The source prepares the removal and returns the
-    /// element; the destination then decides.
+    /// element; the destination then prepares its insertion.
     async fn move_element(&self, moved: &MoveElement, deadline: Instant) -> Result<WriteOk> {
-        let (mut reached, mut latches) = (None, None::<Latches>);
+        let mut latches = None::<Latches>;
         loop {
             let (from, to) =
                 (self.router.group_of(moved.from.slot())?, self.router.group_of(moved.to.slot())?);
@@ -92,36 +97,31 @@ impl Requests {
                     .await
                     .swap_remove(0);
             }
-            let take =
-                GroupShare { commands: vec![moved.pop_command()], indexes: vec![0], ..GroupShare::default() };
-            let give = |responses: &GroupReplies| {
-                let (group, taken) = &responses[0];
-                let reply = taken.replies.first().cloned().unwrap_or(Reply::Done);
-                let Some((condition, give)) = moved.push_command(&reply) else {
-                    return Err(WriteOk { group: *group, time_ms: taken.time_ms, reply });
-                };
-                Ok(GroupShare {
-                    watched: vec![condition],
-                    commands: vec![give],
-                    indexes: vec![1],
-                    ..GroupShare::default()
-                })
-            };
-            let shares = BTreeMap::from([(from, take)]);
-            let locking = Locking {
-                in_order: from < to,
-                latch: latches.as_ref().map(|latches| latches.id),
-                pipeline: None,
-            };
-            match self
-                .coordinator
-                .attempt(shares, (to, give), Vec::new(), locking, &mut reached, deadline)
-                .await
-            {
-                Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
-                    return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
+            let latch = latches.as_ref().map(|latches| latches.id);
+            let locking = Locking { conflicts: u32::from(from < to), latch, prepare_by: None };
+            let id = TxnId(random::bits128());
+            let prepares = Prepares::begin(&self.coordinator, id, vec![from, to], locking, deadline).await?;
+            let take = GroupShare { commands: vec![moved.pop_command()], ..GroupShare::default() };
+            let mut results = vec![prepares.prepare(from, &take, false).await];
+            let taken = results[0].as_ref().ok().and_then(|taken| taken.replies.first());
+            // Without an element, the destination never prepares, so the transaction aborts.
+            if let Some((condition, give)) = taken.and_then(|reply| moved.push_command(reply)) {
+                let give =
+                    GroupShare { watched: vec![condition], commands: vec![give], ..GroupShare::default() };
+                results.push(prepares.prepare(to, &give, true).await);
+            }
+            let attempt = match prepares.conclude(results) {
+                Ok(mut responses) => {
+                    let Replies { time_ms, mut replies } = responses.swap_remove(0);
+                    return Ok(WriteOk { group: from, time_ms, reply: replies.pop().unwrap_or(Reply::Done) });
                 }
+                Err(attempt) => attempt,
+            };
+            match attempt {
                 Attempt::Finished(result) => return result,
+                Attempt::Leaderless(group, error) => {
+                    self.coordinator.await_leader(group, error, deadline).await?
+                }
                 Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
                 // The groups may be out of order here, so waiting for the lock could deadlock. Latches are in order.
                 Attempt::Retry => {
@@ -144,9 +144,22 @@ impl Requests {
         let (mut optimistic, mut fetched, mut rounds) =
             (OptimisticTxn::new(self, deadline), BTreeMap::new(), 0);
         loop {
-            let (mut scratch, watched) = self.load_scratch(command, &mut fetched, &mut optimistic).await?;
+            if let Command::Idempotent(once) = command
+                && let Some(stored) = self.stored_reply(once, optimistic.deadline).await?
+            {
+                return Ok(stored);
+            }
+            let (mut scratch, mut watched) =
+                self.load_scratch(command, &mut fetched, &mut optimistic).await?;
             let (reply, mut commands) = match command {
                 Command::Branch(branch) => choose_branch(&mut scratch, branch),
+                Command::Idempotent(once) => {
+                    let reply = scratch.run(&Command::Branch(once.branch.clone()));
+                    let mut commands = optimistic.changes_of(&scratch);
+                    commands.extend(once.record_of(&reply, scratch.time_ms()).map(Command::Set));
+                    watched.push((once.reply_key.clone(), Condition::Absent));
+                    (reply, commands)
+                }
                 other => (scratch.run(other), optimistic.changes_of(&scratch)),
             };
             if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
@@ -166,7 +179,9 @@ impl Requests {
                 continue;
             };
             let reply = match (written.reply, reply) {
-                (Reply::Many(replies), Reply::Branched { succeeded, .. }) => {
+                (Reply::Many(replies), Reply::Branched { succeeded, .. })
+                    if matches!(command, Command::Branch(_)) =>
+                {
                     Reply::Branched { succeeded, replies }
                 }
                 (Reply::Many(_), reply) => {
@@ -176,6 +191,23 @@ impl Requests {
             };
             return Ok(WriteOk { reply, ..written });
         }
+    }
+
+    /// Returns the stored reply of an idempotent request or its refusal, or `None` if the request may be executed.
+    async fn stored_reply(&self, once: &Idempotent, deadline: Instant) -> Result<Option<WriteOk>> {
+        let branch = Branch { compared: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
+        let query =
+            Idempotent { reply_key: once.reply_key.clone(), request_digest: once.request_digest, branch };
+        let group = self.router.group_of(once.reply_key.slot())?;
+        let response =
+            self.writer.write_group(group, Batch::new(&[Command::Idempotent(query)]), deadline).await;
+        let Replies { time_ms, mut replies } = response.map_err(not_applied)?;
+        Ok(match replies.pop() {
+            // The commit waits for the key of the reply, and checks that there is none.
+            None | Some(Reply::Rejected(Rejection::Locked | Rejection::NotOwner)) => None,
+            Some(Reply::Branched { replies, .. }) if replies.is_empty() => None,
+            Some(reply) => Some(WriteOk { group, time_ms, reply }),
+        })
     }
 
     /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are unchanged.

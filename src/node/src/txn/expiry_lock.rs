@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
+use quorate_group::Batch;
 use quorate_state::command::{Command, Get, Prepare, Reply, Txn, TxnId};
 use quorate_state::map::ValuePart;
 use quorate_util::random;
@@ -36,7 +37,7 @@ impl ExpiryLock {
 impl Drop for ExpiryLock {
     fn drop(&mut self) {
         let groups = std::mem::take(&mut self.groups);
-        let abort = DecidedTxn { id: self.id, commits: false, groups, decider: None, _round: None };
+        let abort = DecidedTxn { id: self.id, commits: false, groups };
         self.resolver.resolve_later(abort);
     }
 }
@@ -69,11 +70,10 @@ impl Node {
         for (group, keys) in by_group {
             let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
             let txn = Txn::new(Vec::new(), keys.iter().map(get).collect());
-            let prepare = Prepare { id, coordinator: group, in_order: false, is_pipeline: false, txn };
-            let prepared =
-                requests.coordinator.apply_step(group, Command::Prepare(prepare), Some(latches.id), deadline);
-            let Ok(prepared) = prepared.await else { continue };
-            for (key, reply) in keys.into_iter().zip(prepared.replies) {
+            let lock = Batch::new(&[Command::Prepare(Prepare::lock(id, txn))]).with_latch(Some(latches.id));
+            let Ok(mut prepared) = requests.writer.write_group(group, lock, deadline).await else { continue };
+            let Some(Reply::Many(replies)) = prepared.replies.pop() else { continue };
+            for (key, reply) in keys.into_iter().zip(replies) {
                 let Reply::Found(Some(entry)) = reply else { continue };
                 let Ok(entry) = entry.decompressed() else { continue };
                 let found = ReadOk::of_txn(group, Some(entry), prepared.time_ms, Consistency::Linearizable);

@@ -1,7 +1,7 @@
-//! Heartbeats of large cross-group transactions, which may take longer than [`TXN_OVERDUE`](crate::limits::TXN_OVERDUE).
+//! Heartbeats of cross-group transactions that are large or wait for keys, and so take longer than [`TXN_OVERDUE`](crate::limits::TXN_OVERDUE).
 //!
 //! While the coordinator works on such a transaction, it notifies all nodes, and leaders do not abort it. The heartbeats
-//! are not replicated. Losing them can only cause an abort, which is always safe before the decision.
+//! are not replicated. Losing them can only cause an abort, which is safe while a participant has not prepared.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::resolver::Resolver;
 use crate::limits::{TXN_HEARTBEAT_INTERVAL, TXN_HEARTBEAT_TIMEOUT};
 use crate::rpc;
 
-/// The coordinator of each large transaction, and the time of its last heartbeat.
+/// The coordinator of each slow transaction, and the time of its last heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct TxnHeartbeats(Mutex<BTreeMap<TxnId, (NodeId, Instant)>>);
 
@@ -44,15 +44,15 @@ impl Drop for HeartbeatSender {
 impl Resolver {
     /// Reports that this node is still coordinating a transaction, until the result is dropped.
     pub fn send_txn_heartbeats(&self, id: TxnId) -> HeartbeatSender {
-        let nodes: Vec<NodeId> = self
-            .router
-            .metadata()
-            .map(|metadata| metadata.nodes.keys().copied().collect())
-            .unwrap_or_default();
-        let transport = self.router.storage.transport.clone();
-        let body = wire::encode(|out| put_value(out, &id));
+        let router = self.router.clone();
         HeartbeatSender(task::spawn(async move {
             loop {
+                sleep(TXN_HEARTBEAT_INTERVAL).await;
+                let nodes: Vec<NodeId> = router
+                    .metadata()
+                    .map(|metadata| metadata.nodes.keys().copied().collect())
+                    .unwrap_or_default();
+                let (transport, body) = (&router.storage.transport, wire::encode(|out| put_value(out, &id)));
                 let mut calls = Vec::with_capacity(nodes.len());
                 for &node in &nodes {
                     let body = body.clone();
@@ -65,7 +65,6 @@ impl Resolver {
                     ));
                 }
                 join_all(calls).await;
-                sleep(TXN_HEARTBEAT_INTERVAL).await;
             }
         }))
     }

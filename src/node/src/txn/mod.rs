@@ -1,10 +1,9 @@
-//! The two-phase commit coordinator, which makes writes to keys in several groups atomic.
+//! The commit driver, which makes writes to keys in several groups atomic (`docs/decisions/transactions.md`).
 //!
-//! All groups but the last prepare, locking their keys. The last group, the decider, then commits its share
-//! and records the decision in one log entry. The first attempt prepares concurrently and fails instead of
-//! waiting for a lock. After a conflict, the coordinator aborts and retries in ascending group order. Groups
-//! may then wait for locks without deadlock, because a waiting transaction has locks only in lower-numbered
-//! groups.
+//! Each group prepares its share, which locks its keys. The transaction has committed once all have prepared. The first
+//! attempt prepares them in parallel, and waits only briefly for a lock, because that may deadlock. After a conflict, the
+//! coordinator aborts and retries in ascending group order. Groups may then wait for locks without deadlock, because a
+//! waiting transaction has locks only in lower-numbered groups.
 //!
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
 //! resolve the transaction themselves.
@@ -16,38 +15,37 @@ pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
 pub(crate) mod optimistic;
 pub(crate) mod pipeline;
+mod prepares;
 pub mod resolver;
 pub(crate) mod staged_writes;
 
 use std::collections::BTreeMap;
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use delegation::Delegation;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use pipeline::{PipelineSteps, SegmentQueues, needs_no_budget};
+use pipeline::SegmentQueues;
+use prepares::{Locking, Prepares};
 use quorate_base::key::Key;
-use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_base::{GroupId, mutant};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_state::command::{
-    Command, Condition, Decide, Delegated, Prepare, ProposalTag, Rejection, Replies, Reply, Txn, TxnId,
+    Command, Condition, Delegated, ProposalTag, Rejection, Replies, Reply, Txn, TxnId,
 };
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
-use resolver::{DecidedTxn, Resolver};
+use resolver::Resolver;
 use staged_writes::has_staged_value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::WriteOk;
 use crate::errors::{no_key, nothing_written};
-use crate::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_LARGE_BYTES};
+use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, TXN_LARGE_BYTES};
 use crate::routing::large_command::unstaged_bytes_max;
 use crate::routing::{Reader, Router, Writer};
 use crate::rpc::GroupRead;
@@ -63,12 +61,22 @@ struct GroupShare {
     unlocks: Option<TxnId>,
     /// The index of each command in the full transaction.
     indexes: Vec<usize>,
+    /// The results that the group stores for the nodes that have delegated their proposals.
+    results: Vec<(ProposalTag, Bytes)>,
 }
 
 impl GroupShare {
     fn txn(&self) -> Txn {
         let Self { is_measured, unlocks, .. } = *self;
         Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
+    }
+
+    /// Makes a commit store the results of other nodes' proposals, if there are any.
+    fn with_results(&self, commit: Command) -> Command {
+        if self.results.is_empty() {
+            return commit;
+        }
+        Command::Delegated(Delegated { results: self.results.clone(), commit: Box::new(commit) })
     }
 
     /// Returns whether transferring and applying the share may take much longer than a usual step.
@@ -86,35 +94,20 @@ enum Attempt {
     Retry,
     /// A group did not own a slot. Nothing was changed.
     Moving(GroupId),
-}
-
-/// How the steps of an attempt treat keys that other transactions hold.
-#[derive(Debug, Clone, Copy)]
-struct Locking<'a> {
-    /// Whether the groups are prepared in ascending order, so that steps may wait.
-    in_order: bool,
-    /// The latches that the transaction holds. With latches, no step waits.
-    latch: Option<LatchId>,
-    /// Set if the transaction consists of pipelined commands.
-    pipeline: Option<&'a PipelineSteps>,
+    /// A group had no reachable leader. Nothing was changed.
+    Leaderless(GroupId, Error),
 }
 
 /// What a user of the commit driver asks for besides atomicity.
 #[derive(Debug, Default)]
-struct CommitOptions<'a> {
-    /// The latches that the transaction holds. With latches, no step waits.
+struct CommitOptions {
+    /// See [`Locking::latch`].
     latch: Option<LatchId>,
-    /// Set if the transaction consists of pipelined commands.
-    pipeline: Option<&'a PipelineSteps>,
-    /// The results to store for other nodes. Their group decides, so that it stores them at the commit point.
+    /// See [`Locking::prepare_by`].
+    prepare_by: Option<Instant>,
+    /// The results to store for other nodes. Their group is a participant, even if it has none of the keys.
     delegation: Option<Delegation>,
 }
-
-/// Each group's replies to its share, with its group time.
-type GroupReplies = Vec<(GroupId, Replies)>;
-
-/// A group, and a group time in ms that it is known to have reached.
-type ReachedTime = Option<(GroupId, u64)>;
 
 /// Commits transactions, and latches their keys.
 pub struct Coordinator {
@@ -145,54 +138,46 @@ impl Coordinator {
         self.commit_as(txn, CommitOptions::default(), deadline).await
     }
 
-    /// The commit driver: commits a transaction in one entry or in two phases, and retries it after conflicts and slot
-    /// migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
-    async fn commit_as(&self, txn: &Txn, options: CommitOptions<'_>, deadline: Instant) -> Result<WriteOk> {
-        let CommitOptions { latch, pipeline, delegation } = options;
-        let retry_until = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
-        let is_delegated = delegation.is_some();
-        let (delegator, mut delegated) = delegation.map(|own| (own.group, own.results)).unzip();
-        let (mut in_order, mut reached) = (false, None);
+    /// Commits a transaction in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
+    /// slot migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
+    async fn commit_as(&self, txn: &Txn, options: CommitOptions, deadline: Instant) -> Result<WriteOk> {
+        let CommitOptions { latch, prepare_by, delegation } = options;
+        let retry_until = prepare_by.unwrap_or(deadline);
+        let (mut locking, mut last_id) = (Locking { conflicts: 0, latch, prepare_by }, None);
         loop {
             let mut shares = self.shares(txn)?;
-            let decider = delegator.or(shares.keys().next_back().copied()).ok_or_else(no_key)?;
-            let mut last = shares.remove(&decider).unwrap_or_default();
-            // A decision cannot be undone, so the decider of a pipeline prepares too if its commands could exceed their
-            // budget. It also does if it would otherwise wait for keys beyond `prepare_by`.
-            if pipeline.is_some()
-                && (!last.commands.iter().all(needs_no_budget) || in_order && retry_until < deadline)
-            {
-                shares.insert(decider, take(&mut last));
+            if let Some(Delegation { group, results }) = &delegation {
+                shares.entry(*group).or_default().results = results.clone();
             }
-            let delegated = delegated.take().unwrap_or_default();
-            let attempt = if shares.is_empty() && pipeline.is_none() {
-                self.commit_in_group(decider, last.txn(), delegated, latch, deadline).await
+            let (&group, share) = shares.last_key_value().ok_or_else(no_key)?;
+            let attempt = if shares.len() == 1 && prepare_by.is_none() {
+                self.commit_in_group(group, share, latch, deadline).await
             } else {
-                let last = (decider, |_: &GroupReplies| Ok(last));
-                self.attempt(
-                    shares,
-                    last,
-                    delegated,
-                    Locking { in_order, latch, pipeline },
-                    &mut reached,
-                    deadline,
-                )
-                .await
+                // The abort of an earlier attempt may still be under way, and must not affect this one.
+                let id = last_id.filter(|_| mutant!(ReuseTxnId)).unwrap_or_else(|| TxnId(random::bits128()));
+                last_id = Some(id);
+                let mut prepares =
+                    Prepares::begin(self, id, shares.keys().copied().collect(), locking, deadline).await?;
+                let results = prepares.prepare_all(&shares).await;
+                match prepares.conclude(results) {
+                    Ok(replies) => return Ok(merge_replies(group, replies, shares.into_values())),
+                    Err(attempt) => attempt,
+                }
             };
-            let rejected =
-                |rejection| Ok(WriteOk { group: decider, time_ms: 0, reply: Reply::Rejected(rejection) });
+            let rejected = |rejection| Ok(WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) });
             match attempt {
                 Attempt::Finished(result) => return result,
-                // The senders' group need not be the highest one, so waiting for a lock could deadlock.
-                Attempt::Retry if is_delegated => return rejected(Rejection::Locked),
-                Attempt::Moving(_) if is_delegated => return rejected(Rejection::NotOwner),
+                // What a script has read is probably outdated by now.
+                Attempt::Retry if delegation.is_some() => return rejected(Rejection::Locked),
+                Attempt::Moving(_) if delegation.is_some() => return rejected(Rejection::NotOwner),
                 Attempt::Retry if Instant::now() >= retry_until => return Err(contention_timeout()),
                 // A staged value does not migrate with its slot, and only the caller can stage it again.
-                Attempt::Retry if in_order && (latch.is_some() || has_staged_value(txn)) => {
+                Attempt::Retry if locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)) => {
                     return rejected(Rejection::Locked);
                 }
-                Attempt::Retry => in_order = true,
+                Attempt::Retry => locking.conflicts += 1,
                 Attempt::Moving(group) => self.router.await_move(group, retry_until).await?,
+                Attempt::Leaderless(group, error) => self.await_leader(group, error, retry_until).await?,
             }
         }
     }
@@ -201,12 +186,11 @@ impl Coordinator {
     async fn commit_in_group(
         &self,
         group: GroupId,
-        txn: Txn,
-        delegated: Vec<(ProposalTag, Bytes)>,
+        share: &GroupShare,
         latch: Option<LatchId>,
         deadline: Instant,
     ) -> Attempt {
-        let command = with_results(Command::Txn(txn), delegated);
+        let command = share.with_results(Command::Txn(share.txn()));
         let modes = self
             .router
             .metadata
@@ -249,199 +233,40 @@ impl Coordinator {
         Ok(shares)
     }
 
-    /// Runs one attempt of two-phase commit: prepares the participants, then commits at the decider (the
-    /// group that stores the decision). `last` builds the decider's share from the participants' replies, or
-    /// aborts with a reply of its own. The decider stores the `delegated` results with the decision.
-    async fn attempt(
-        &self,
-        shares: BTreeMap<GroupId, GroupShare>,
-        (decider, last): (GroupId, impl FnOnce(&GroupReplies) -> Result<GroupShare, WriteOk>),
-        delegated: Vec<(ProposalTag, Bytes)>,
-        locking: Locking<'_>,
-        reached: &mut ReachedTime,
-        deadline: Instant,
-    ) -> Attempt {
-        let pause = *self.txns_pause.lock();
-        if let Some(until) = pause {
-            sleep_until(until).await;
-        }
-        let started_ms = match self.time_of(decider, *reached, deadline).await {
-            Ok(started_ms) => started_ms,
-            Err(error) => return Attempt::Finished(Err(error)),
-        };
-        let id = TxnId(random::bits128());
-        let resolve = |commits| {
-            let groups = shares.keys().copied().collect();
-            let round = locking.pipeline.and_then(|pipeline| pipeline.round.clone());
-            self.resolver.resolve_later(DecidedTxn {
-                id,
-                commits,
-                groups,
-                decider: commits.then_some(decider),
-                _round: round,
-            });
-        };
-        // The segments of pipelines are small, and have deadlines that other clients depend on.
-        let is_large = |share: &GroupShare| locking.pipeline.is_none() && share.is_large();
-        let has_large_participant = shares.values().any(is_large);
-        let heartbeats = has_large_participant.then(|| self.resolver.send_txn_heartbeats(id));
-        let mut responses = match self.prepare(id, decider, &shares, locking, deadline).await {
-            Ok(responses) => responses,
-            Err(attempt) => {
-                resolve(false);
-                return attempt;
-            }
-        };
-        // Check the total reply size: each group has counted only its own share.
-        let replies = responses.iter().flat_map(|(_, share)| &share.replies);
-        if replies.map(Reply::data_bytes).sum::<usize>() > REPLY_BYTES_MAX {
-            resolve(false);
-            let reply = Reply::Rejected(Rejection::OverBudget);
-            return Attempt::Finished(Ok(WriteOk { group: decider, time_ms: started_ms, reply }));
-        }
-        let last = match last(&responses) {
-            Ok(last) => last,
-            Err(response) => {
-                resolve(false);
-                return Attempt::Finished(Ok(response));
-            }
-        };
-        let _heartbeats =
-            heartbeats.or_else(|| is_large(&last).then(|| self.resolver.send_txn_heartbeats(id)));
-        let deadline = if has_large_participant { after_progress(deadline) } else { deadline };
-        let Locking { in_order, latch, .. } = locking;
-        let participants = shares.keys().copied().collect();
-        let decide = Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() };
-        let decide = with_results(Command::Decide(decide), delegated);
-        // The commit point. Until this entry is applied, the participants only have write intents, so
-        // aborting is safe.
-        match self.apply_step(decider, decide, latch, deadline).await {
-            Ok(replies) => {
-                resolve(true);
-                responses.push((decider, replies));
-                Attempt::Finished(Ok(merge_replies(responses, shares.into_values().chain([last]))))
-            }
-            // The decider may have committed, so aborting is unsafe. The participants will query it and
-            // resolve the transaction.
-            Err((Attempt::Finished(Err(error)), _)) if error.outcome == Some(Outcome::Unknown) => {
-                mutant!(DecideTwice => return Attempt::Retry);
-                Attempt::Finished(Err(error))
-            }
-            Err((attempt, time_ms)) => {
-                resolve(false);
-                *reached = time_ms.map(|time_ms| (decider, time_ms)).or(*reached);
-                attempt
-            }
-        }
-    }
-
     /// Pauses new cross-group transactions, so that a backup can checkpoint groups consistently.
     pub fn pause_txns(&self, pause: Duration) {
         *self.txns_pause.lock() = Some(Instant::now() + pause);
     }
 
-    /// Prepares all groups except the one that decides the commit, concurrently or in ascending order.
-    async fn prepare(
-        &self,
-        id: TxnId,
-        decider: GroupId,
-        shares: &BTreeMap<GroupId, GroupShare>,
-        Locking { in_order, latch, pipeline }: Locking<'_>,
-        deadline: Instant,
-    ) -> Result<GroupReplies, Attempt> {
-        // With one participant the transaction has no locks yet, so waiting cannot deadlock.
-        let in_order = in_order || shares.len() == 1;
-        let mut deadline = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
-        let is_pipeline = pipeline.is_some();
-        let prepare_one = |group: GroupId, share: &GroupShare, deadline: Instant| {
-            let prepare = Command::Prepare(Prepare {
-                id,
-                coordinator: decider,
-                in_order,
-                is_pipeline,
-                txn: share.txn(),
-            });
-            async move {
-                let response = self.apply_step(group, prepare, latch, deadline).await;
-                response.map(|replies| (group, replies)).map_err(|(attempt, _)| aborted(attempt))
-            }
-        };
-        if !in_order {
-            let mut steps = Vec::with_capacity(shares.len());
-            for (&group, share) in shares {
-                steps.push(prepare_one(group, share, deadline));
-            }
-            return join_all(steps).await.into_iter().collect();
+    /// Returns a recent lower bound on a group's time, in ms.
+    async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64> {
+        let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
+        match own.max(self.reader.group_times.recent(group)) {
+            Some(time_ms) if time_ms > 0 => Ok(time_ms),
+            _ => self.read_time(group, deadline).await,
         }
-        let mut responses = Vec::with_capacity(shares.len() + 1);
-        for (&group, share) in shares {
-            responses.push(prepare_one(group, share, deadline).await?);
-            if !is_pipeline && share.is_large() {
-                deadline = after_progress(deadline);
-            }
-        }
-        Ok(responses)
     }
 
-    /// Applies one step of a transaction in a group. A rejection also returns the group time.
-    async fn apply_step(
-        &self,
-        group: GroupId,
-        command: Command,
-        latch: Option<LatchId>,
-        deadline: Instant,
-    ) -> Result<Replies, (Attempt, Option<u64>)> {
-        let written =
-            self.writer.write_group(group, Batch::new(&[command]).with_latch(latch), deadline).await;
-        let Replies { time_ms, mut replies } =
-            written.map_err(|error| (Attempt::Finished(Err(error)), None))?;
-        let attempt = match replies.pop() {
-            Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
-            Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Attempt::Retry,
-            Some(Reply::Rejected(Rejection::NotOwner)) => Attempt::Moving(group),
-            Some(reply @ Reply::Rejected(_)) => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
-            _ => {
-                let detail = "internal error: unexpected reply to a cross-group transaction step";
-                Attempt::Finished(Err(Error::unknown(ErrorKind::Internal, detail).group(group)))
-            }
-        };
-        Err((attempt, Some(time_ms)))
+    async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {
+        let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::<Key>::Keys(Vec::new()));
+        // Boxing keeps the state of a read out of the future of every transaction.
+        let response = Box::pin(self.reader.read_group(read, deadline)).await.map_err(not_applied)?;
+        self.reader.group_times.learn(group, response.reading.time_ms);
+        Ok(response.reading.time_ms)
     }
 
-    /// Returns a lower bound on a group's time, no earlier than `reached`.
-    async fn time_of(&self, group: GroupId, reached: ReachedTime, deadline: Instant) -> Result<u64> {
-        let own = self.router.storage.replicas.get(group).map_or(0, |replica| replica.now_ms());
-        let known = reached.filter(|(of, _)| *of == group).map_or(0, |(_, time_ms)| time_ms);
-        if own.max(known) > 0 {
-            return Ok(own.max(known));
+    /// Waits until a group has a leader again, without any locks. Returns `error` if there is no time for that.
+    async fn await_leader(&self, group: GroupId, error: Error, deadline: Instant) -> Result<()> {
+        if Instant::now() + ROUTE_PAUSE >= deadline {
+            return Err(error);
         }
-        let query = GroupQuery::<Key>::Keys(Vec::new());
-        let read = GroupRead::new(group, Consistency::Linearizable, query);
-        let response = self.reader.read_group(read, deadline).await;
-        response.map(|response| response.reading.time_ms).map_err(not_applied)
-    }
-}
-
-/// Makes a commit store the results of other nodes' proposals, if there are any.
-fn with_results(commit: Command, results: Vec<(ProposalTag, Bytes)>) -> Command {
-    if results.is_empty() {
-        commit
-    } else {
-        Command::Delegated(Delegated { results, commit: Box::new(commit) })
+        self.read_time(group, deadline).await.map(drop)
     }
 }
 
 /// Returns the deadline of a large request that has just completed a step.
 pub(crate) fn after_progress(deadline: Instant) -> Instant {
     deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT)
-}
-
-/// Marks a failed attempt as not applied: no commit was requested, so the transaction aborts.
-fn aborted(attempt: Attempt) -> Attempt {
-    match attempt {
-        Attempt::Finished(Err(error)) => Attempt::Finished(Err(not_applied(error))),
-        other => other,
-    }
 }
 
 fn not_applied(mut error: Error) -> Error {
@@ -453,11 +278,15 @@ fn not_applied(mut error: Error) -> Error {
     nothing_written(error)
 }
 
-/// Merges the groups' replies into command order, converting their times to the decider's group time.
-fn merge_replies(responses: GroupReplies, shares: impl Iterator<Item = GroupShare>) -> WriteOk {
-    let (group, time_ms) = responses.last().map_or((0, 0), |(group, last)| (*group, last.time_ms));
+/// Merges the groups' replies into command order, converting their times to that of the last one, which is `group`.
+fn merge_replies(
+    group: GroupId,
+    responses: Vec<Replies>,
+    shares: impl Iterator<Item = GroupShare>,
+) -> WriteOk {
+    let time_ms = responses.last().map_or(0, |last| last.time_ms);
     let mut all = Vec::new();
-    for ((_, response), share) in responses.into_iter().zip(shares) {
+    for (response, share) in responses.into_iter().zip(shares) {
         let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
         let replies = response.replies.into_iter().map(|reply| reply.shifted(by_ms));
         all.extend(share.indexes.into_iter().zip(replies));

@@ -25,9 +25,8 @@ use crate::limits::{
     PIPELINE_ROUND_MAX,
 };
 
-/// A round lasts until all clones of this are dropped, which is when its keys are unlocked. A message on the channel
-/// reports that a segment has committed separately.
-pub(crate) type Round = mpsc::Sender<()>;
+/// A round lasts until all clones of this are dropped, which is when its segments have their results.
+type Round = mpsc::Sender<()>;
 
 /// The segments that wait for the next round, by their groups. Each queue has a task, which removes it when it is idle.
 #[derive(Debug, Default)]
@@ -58,14 +57,6 @@ enum Dispatch {
     Separate(Vec<Command>, Option<Round>),
 }
 
-/// The options for the steps of a transaction that consists of pipelined commands.
-#[derive(Debug)]
-pub(super) struct PipelineSteps {
-    /// When to abort if the keys are not locked yet.
-    pub(super) prepare_by: Instant,
-    pub(super) round: Option<Round>,
-}
-
 impl Coordinator {
     /// Commits commands atomically. Each has its keys in one of `groups`, which are sorted, and `bytes` is their estimated
     /// size. The reply is [`Reply::Many`], or a rejection if they are too large for one transaction.
@@ -83,17 +74,12 @@ impl Coordinator {
                 "the write may or may not have been applied: its transaction was not decided in time";
             return Err(Error::unknown(ErrorKind::Timeout, detail));
         };
-        let (commands, round) = match dispatch {
-            Dispatch::Combined(result) => return result,
-            Dispatch::Separate(commands, round) => (commands, round),
-        };
-        let steps = PipelineSteps { prepare_by: deadline, round };
-        let result = self.commit_pipelined(&Txn::new(Vec::new(), commands), &steps, deadline).await;
-        if let Some(round) = steps.round {
-            // If the channel is full, the round has been notified already.
-            let _ = round.try_send(());
+        match dispatch {
+            Dispatch::Combined(result) => result,
+            Dispatch::Separate(commands, _round) => {
+                self.commit_pipelined(&Txn::new(Vec::new(), commands), deadline, deadline).await
+            }
         }
-        result
     }
 
     fn enqueue_segment(
@@ -129,23 +115,14 @@ impl Coordinator {
             // Let other ready tasks add their segments.
             yield_now().await;
             let Some(queue) = self.segments.take(&groups) else { return };
-            let (round, mut committed) = mpsc::channel(1);
-            let is_alone = queue.segments.len() == 1;
-            if is_alone {
+            let (round, mut ended) = mpsc::channel(1);
+            if queue.segments.len() == 1 {
                 dispatch_separately(queue.segments, queue.commands, round);
             } else {
                 task::spawn(self.clone().commit_combined(queue, round));
             }
-            // The next transaction would probably find locked keys, and the clients of this one need the time to send
-            // their next segments. With a single client, waiting would only add latency.
-            let end = async {
-                while committed.recv().await.is_some() {
-                    if is_alone && !self.segments.has_waiting(&groups) {
-                        break;
-                    }
-                }
-            };
-            let _ = timeout(self.router.with_round_trips(PIPELINE_ROUND_MAX), end).await;
+            // The next transaction would probably find locked keys. Afterwards, it follows the `Finish` of this one.
+            let _ = timeout(self.router.with_round_trips(PIPELINE_ROUND_MAX), ended.recv()).await;
         }
     }
 
@@ -153,9 +130,8 @@ impl Coordinator {
         let Some(deadline) = segments.iter().map(|segment| segment.deadline).max() else { return };
         let txn = Txn::new(Vec::new(), commands);
         let prepare_by = deadline.min(Instant::now() + self.router.with_round_trips(PIPELINE_ROUND_MAX));
-        let steps = PipelineSteps { prepare_by, round: Some(round.clone()) };
         // A receiver is gone if its request was cancelled or has timed out.
-        match self.commit_pipelined(&txn, &steps, deadline).await {
+        match self.commit_pipelined(&txn, prepare_by, deadline).await {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                 let mut replies = replies.into_iter();
                 for QueuedSegment { count, dispatch, .. } in segments {
@@ -172,8 +148,9 @@ impl Coordinator {
         }
     }
 
-    async fn commit_pipelined(&self, txn: &Txn, steps: &PipelineSteps, deadline: Instant) -> Result<WriteOk> {
-        self.commit_as(txn, CommitOptions { pipeline: Some(steps), ..Default::default() }, deadline).await
+    async fn commit_pipelined(&self, txn: &Txn, prepare_by: Instant, deadline: Instant) -> Result<WriteOk> {
+        self.commit_as(txn, CommitOptions { prepare_by: Some(prepare_by), ..Default::default() }, deadline)
+            .await
     }
 }
 
@@ -188,10 +165,6 @@ impl SegmentQueues {
         }
         Some(queue)
     }
-
-    fn has_waiting(&self, groups: &[GroupId]) -> bool {
-        self.0.lock().get(groups).is_some_and(|queue| !queue.segments.is_empty())
-    }
 }
 
 fn dispatch_separately(segments: Vec<QueuedSegment>, commands: Vec<Command>, round: Round) {
@@ -200,17 +173,4 @@ fn dispatch_separately(segments: Vec<QueuedSegment>, commands: Vec<Command>, rou
         let own = commands.by_ref().take(count).collect();
         let _ = dispatch.send(Dispatch::Separate(own, Some(round.clone())));
     }
-}
-
-/// Returns whether a command neither returns nor generates stored data.
-pub(super) fn needs_no_budget(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Set(_)
-            | Command::Delete(_)
-            | Command::CompareAndSet(_)
-            | Command::CompareAndDelete(_)
-            | Command::Incr(_)
-            | Command::Expire(_)
-    )
 }

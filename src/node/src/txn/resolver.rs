@@ -1,7 +1,7 @@
 //! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
 //!
 //! The coordinator does this after replying to its client. If it fails, the group leaders take over for
-//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure. Large transactions
+//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure. Slow transactions
 //! postpone this with heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
 use super::heartbeat::TxnHeartbeats;
-use super::pipeline::Round;
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
@@ -34,12 +33,8 @@ pub struct DecidedTxn {
     pub id: TxnId,
     /// Whether it commits or aborts.
     pub commits: bool,
-    /// The participants that may still have locked keys.
+    /// The groups that may have locked keys. After a commit, these are all participants.
     pub groups: Vec<GroupId>,
-    /// The group that stores the decision until all participants have applied it.
-    pub decider: Option<GroupId>,
-    /// The round of pipelines that lasts until the participants have unlocked their keys.
-    pub _round: Option<Round>,
 }
 
 /// Brings every transaction that has prepared to its end.
@@ -48,6 +43,8 @@ pub struct Resolver {
     writer: Arc<Writer>,
     queue: mpsc::Sender<DecidedTxn>,
     receiver: Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
+    /// The commits that all their participants have finished, by the groups that still have their records.
+    finished: Mutex<BTreeMap<GroupId, Vec<TxnId>>>,
     pub(crate) txn_heartbeats: TxnHeartbeats,
 }
 
@@ -57,7 +54,14 @@ impl Resolver {
         (queue, receiver): (mpsc::Sender<DecidedTxn>, mpsc::Receiver<DecidedTxn>),
     ) -> Self {
         let (router, receiver) = (writer.router.clone(), Mutex::new(Some(receiver)));
-        Self { router, writer, queue, receiver, txn_heartbeats: TxnHeartbeats::default() }
+        Self {
+            router,
+            writer,
+            queue,
+            receiver,
+            finished: Mutex::default(),
+            txn_heartbeats: TxnHeartbeats::default(),
+        }
     }
 
     /// Queues a decision for delivery to its groups in the background.
@@ -86,7 +90,8 @@ impl Resolver {
                     if age < TXN_OVERDUE {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
                     }
-                    // A coordinator that is alive needs two proposals after the first prepare: another one, and the decision.
+                    self.forget_finished();
+                    // A coordinator that is alive needs two proposals after the first prepare: another one, and the `Finish`.
                     let age = self.router.with_round_trips(self.router.with_round_trips(age));
                     for group in self.router.storage.data_groups().filter(|group| group.leads()) {
                         task::spawn(self.clone().resolve_overdue(group, age));
@@ -104,43 +109,45 @@ impl Resolver {
         failed.map(|(_, health)| health.time_in_state()).min()
     }
 
-    /// Sends decisions to the participants, in one batch per group. Then deletes each decision that all its
-    /// participants have applied.
+    /// Sends decisions to the participants, in one batch per group.
     async fn deliver_decisions(&self, decided: Vec<DecidedTxn>) {
         let mut groups: BTreeMap<GroupId, Vec<Command>> = BTreeMap::new();
-        for DecidedTxn { id, commits, groups: participants, .. } in &decided {
+        for DecidedTxn { id, commits, groups: participants } in &decided {
             for group in participants {
-                groups
-                    .entry(*group)
-                    .or_default()
-                    .push(Command::Finish(Finish { id: *id, commits: *commits }));
+                let commands = groups.entry(*group).or_default();
+                commands.push(Command::Finish(Finish { id: *id, commits: *commits }));
+                mutant!(ForgetBeforeFinish => commands.push(Command::Forget(Forget { ids: vec![*id] })););
             }
         }
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        // A removed group has no locks left.
-        let metadata = self.router.metadata();
-        groups.retain(|group, _| {
-            !metadata.as_ref().is_some_and(|metadata| metadata.removed_groups.contains(group))
-        });
         let deliver = async |(group, commands): (GroupId, Vec<Command>)| {
-            self.writer.write_group(group, Batch::new(&commands), deadline).await.is_err().then_some(group)
+            // A removed group has no locks left.
+            (self.send(group, &commands).await.is_none() && !self.router.is_removed(group)).then_some(group)
         };
         let failed: BTreeSet<GroupId> =
             join_all(groups.into_iter().map(deliver)).await.into_iter().flatten().collect();
-        // A decision must outlive every write intent: a participant that found no decision would abort a
-        // committed transaction.
-        let mut known: BTreeMap<GroupId, Vec<TxnId>> = BTreeMap::new();
-        for DecidedTxn { id, groups, decider, .. } in decided {
-            if let Some(decider) = decider.filter(|_| !groups.iter().any(|group| failed.contains(group))) {
-                known.entry(decider).or_default().push(id);
+        // A commit record must outlive every write intent: a participant that found none would abort the transaction.
+        let mut finished = self.finished.lock();
+        for DecidedTxn { id, commits, groups } in decided {
+            if commits && !groups.iter().any(|group| failed.contains(group)) {
+                groups.into_iter().for_each(|group| finished.entry(group).or_default().push(id));
             }
         }
-        // If this fails, the decider retries once the decisions are overdue.
-        join_all(known.into_iter().map(async |(group, ids)| {
-            let forget = Batch::new(&[Command::Forget(Forget { ids })]);
-            self.writer.write_group(group, forget, deadline).await.is_ok()
-        }))
-        .await;
+    }
+
+    /// Deletes the commit records that are no longer needed. If that fails, their group retries once they are overdue.
+    fn forget_finished(self: &Arc<Self>) {
+        for (group, ids) in std::mem::take(&mut *self.finished.lock()) {
+            let resolver = self.clone();
+            task::spawn(async move {
+                resolver.send(group, &[Command::Forget(Forget { ids })]).await;
+            });
+        }
+    }
+
+    /// Returns the reply to the last command. The commands join no other writes, which may be waiting for their keys.
+    async fn send(&self, group: GroupId, commands: &[Command]) -> Option<Reply> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        self.writer.write_entry(group, Batch::new(commands), deadline).await.ok()?.replies.pop()
     }
 
     /// Resolves a group's overdue transactions, whose coordinator has failed or is slow.
@@ -152,17 +159,16 @@ impl Resolver {
             return;
         }
         let group = replica.id();
-        let decided = join_all(overdue.into_iter().map(async |overdue| match overdue {
-            OverdueTxn::Prepared(id, decider) => {
-                let commits = self.fetch_decision(id, decider).await?;
-                Some(DecidedTxn { id, commits, groups: vec![group], decider: None, _round: None })
-            }
-            OverdueTxn::Committed(id, groups) => {
-                Some(DecidedTxn { id, commits: true, groups, decider: Some(group), _round: None })
-            }
-            OverdueTxn::AbandonedCopy(id) => {
-                Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None, _round: None })
-            }
+        let decided = join_all(overdue.into_iter().map(async |overdue| {
+            let (id, commits, mut groups) = match overdue {
+                OverdueTxn::Prepared(id, groups) => (id, self.fetch_decision(id, &groups).await?, groups),
+                OverdueTxn::Committed(id, groups) => (id, true, groups),
+                OverdueTxn::AbandonedCopy(id) => (id, false, Vec::new()),
+            };
+            // Each participant finds out about an abort by itself, so that none waits for one that is down.
+            groups.retain(|other| commits && *other != group);
+            groups.push(group);
+            Some(DecidedTxn { id, commits, groups })
         }));
         let decided: Vec<DecidedTxn> = decided.await.into_iter().flatten().collect();
         tracing::debug!(group, count = decided.len(), "resolving overdue transactions");
@@ -170,22 +176,26 @@ impl Resolver {
         replica.end_resolving();
     }
 
-    /// Returns whether a transaction committed, according to its decider. The decider aborts it if it is
-    /// still undecided.
-    async fn fetch_decision(&self, id: TxnId, decider: GroupId) -> Option<bool> {
+    /// Returns whether a transaction committed, or `None` if that depends on a participant that does not respond. A
+    /// participant that has not prepared aborts it.
+    async fn fetch_decision(&self, id: TxnId, participants: &[GroupId]) -> Option<bool> {
         mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
-        // A group is removed only after all its commits have reached their participants, so this transaction
-        // did not commit.
-        if self.router.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&decider)) {
+        // A group is removed only when it has neither prepared transactions nor commit records.
+        if participants.is_empty() || participants.iter().any(|&group| self.router.is_removed(group)) {
             return Some(false);
         }
-        let resolve = Batch::new(&[Command::Resolve(Resolve { id })]);
-        let response =
-            self.writer.write_group(decider, resolve, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-        match response.ok()?.replies.pop()? {
-            Reply::Decided(commits) => Some(commits),
-            _ => None,
+        let resolve = [Command::Resolve(Resolve { id })];
+        let mut replies: FuturesUnordered<_> =
+            participants.iter().map(|&group| self.send(group, &resolve)).collect();
+        let mut prepared = 0;
+        while let Some(reply) = replies.next().await {
+            match reply {
+                Some(Reply::Decided(commits)) => return Some(commits),
+                Some(Reply::Done) => prepared += 1,
+                _ => {}
+            }
         }
+        (prepared == participants.len()).then_some(true)
     }
 
     /// Returns whether a local replica is the source of a slot migration with this transaction id.

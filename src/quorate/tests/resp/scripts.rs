@@ -164,7 +164,7 @@ async fn contended_script_counter_loses_no_increment_and_expires() {
     cluster.stop().await;
 }
 
-/// Half of the clients write to two groups, so that the commit that is lost may be a two-phase commit.
+/// Half of the clients write to two groups, so that the commit that is lost may be a cross-group commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
     const CLIENTS: usize = 8;

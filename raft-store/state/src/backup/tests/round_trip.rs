@@ -254,16 +254,7 @@ fn prepared_transactions_are_limited_in_bytes() {
         let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
         let write = Set { key: key(&id.to_string()), value: value.clone(), content, expiry, condition };
         let txn = Txn::new(Vec::new(), vec![Command::Set(write)]);
-        apply(
-            &mut map,
-            Command::Prepare(Prepare {
-                id: TxnId(id),
-                coordinator: 2,
-                in_order: false,
-                is_pipeline: false,
-                txn,
-            }),
-        )
+        apply(&mut map, Command::Prepare(Prepare::lock(TxnId(id), txn)))
     };
     assert!((0..3).all(|id| matches!(prepare(id), Reply::Many(_))));
     assert_eq!(prepare(3), Reply::Rejected(Rejection::Locked));

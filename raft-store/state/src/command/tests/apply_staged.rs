@@ -52,13 +52,7 @@ fn incomplete_or_malformed_staged_command_is_dropped() {
 fn staged_command_respects_locks() {
     let mut fixture = Fixture::new();
     let txn = Txn::new(Vec::new(), vec![set("prepared")]);
-    fixture.run(Command::Prepare(Prepare {
-        id: TxnId(1),
-        coordinator: 2,
-        in_order: false,
-        is_pipeline: false,
-        txn,
-    }));
+    fixture.run(Command::Prepare(Prepare::lock(TxnId(1), txn)));
     let (stages, apply) = in_chunks(encode_commands(&[set("staged")]), 0);
     for stage in stages {
         fixture.run(stage);

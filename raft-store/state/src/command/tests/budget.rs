@@ -127,13 +127,7 @@ fn new_elements_count_towards_the_limit_of_prepared_transactions() {
         let push =
             Command::OnCollection(OnCollection { key: numbered(number), call: call("rpush", &[&element]) });
         let txn = Txn::new(vec![], vec![push]);
-        fixture.run(Command::Prepare(Prepare {
-            id: TxnId(number as u128),
-            coordinator: 2,
-            in_order: true,
-            is_pipeline: false,
-            txn,
-        }))
+        fixture.run(Command::Prepare(Prepare::lock(TxnId(number as u128), txn)))
     };
     assert!(matches!(prepare(1), Reply::Many(_)));
     assert_eq!(prepare(2), Reply::Rejected(Rejection::Locked));
@@ -145,7 +139,7 @@ fn prepare_of_a_pipeline_that_exceeds_the_entry_budget_is_rejected_as_a_whole() 
     fixture.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 3)));
     let prepare = |reads: usize| {
         let txn = Txn::new(vec![], vec![Command::Get(Get::full(k())); reads]);
-        Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: true, txn })
+        Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) })
     };
     assert_eq!(fixture.run(prepare(3)), OVER_BUDGET);
     assert!(!fixture.0.txns().has_locked_keys());

@@ -1,4 +1,4 @@
-//! Two-phase commit tests, from the perspective of one group.
+//! Tests of cross-group commits, from the perspective of one group.
 
 use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
 
@@ -16,22 +16,19 @@ fn txn(commands: Vec<Command>) -> Txn {
 }
 
 fn prepare(commands: Vec<Command>) -> Command {
-    Command::Prepare(Prepare {
-        id: ID,
-        coordinator: 2,
-        in_order: false,
-        is_pipeline: false,
-        txn: txn(commands),
-    })
+    Command::Prepare(Prepare::lock(ID, txn(commands)))
 }
 
 fn finish(commits: bool) -> Command {
     Command::Finish(Finish { id: ID, commits })
 }
 
-fn decide(start_ms: u64) -> Command {
-    let (participants, txn) = (vec![1, 3], txn(vec![set("decided")]));
-    Command::Decide(Decide { id: ID, start_ms, participants, in_order: false, txn })
+fn participate(start_ms: u64) -> Prepare {
+    Prepare { participants: vec![1, 3], start_ms, ..Prepare::lock(ID, txn(vec![set("new")])) }
+}
+
+fn resolve() -> Command {
+    Command::Resolve(Resolve { id: ID })
 }
 
 fn get(key: Key) -> Command {
@@ -85,8 +82,7 @@ fn failed_prepare_locks_nothing() {
     fixture.run(set("old"));
     let watched = vec![(k(), Condition::Absent)];
     let txn = Txn::new(watched, vec![set("new")]);
-    let rejected =
-        Command::Prepare(Prepare { id: ID, coordinator: 2, in_order: true, is_pipeline: false, txn });
+    let rejected = Command::Prepare(Prepare::lock(ID, txn));
     assert_eq!(fixture.rejected(rejected), mismatch(Some(1)));
     assert!(!fixture.0.has_txns());
 }
@@ -146,30 +142,71 @@ fn slot_with_locked_key_cannot_be_unassigned() {
 }
 
 #[test]
-fn commit_record_is_final_until_forgotten() {
-    let mut fixture = Fixture::new();
-    assert!(matches!(fixture.run(decide(1_000)), Reply::Many(_)));
-    assert_eq!(&fixture.entry().value[..], b"decided");
-    assert_eq!(fixture.run(Command::Resolve(Resolve { id: ID })), Reply::Decided(true));
-    assert_eq!(fixture.rejected(decide(1_000)), Rejection::Aborted, "a transaction commits at most once");
-    let overdue = fixture.0.overdue(u64::MAX);
-    assert_eq!(overdue, [crate::map::OverdueTxn::Committed(ID, vec![1, 3])]);
+fn participant_reports_its_state_until_the_commit_is_forgotten() {
+    let (mut fixture, prepare) = (Fixture::new(), Command::Prepare(participate(1_000)));
+    assert!(matches!(fixture.run(prepare.clone()), Reply::Many(_)));
+    assert_eq!(fixture.run(resolve()), Reply::Done);
+    assert_eq!(fixture.0.overdue(u64::MAX), [crate::map::OverdueTxn::Prepared(ID, vec![1, 3])]);
+    fixture.run(finish(true));
+    assert_eq!(&fixture.entry().value[..], b"new");
+    assert_eq!(fixture.run(resolve()), Reply::Decided(true));
+    assert_eq!(fixture.rejected(prepare), Rejection::Aborted, "a transaction commits at most once");
+    assert_eq!(fixture.0.overdue(u64::MAX), [crate::map::OverdueTxn::Committed(ID, vec![1, 3])]);
     fixture.run(Command::Forget(Forget { ids: vec![ID] }));
     assert!(!fixture.0.has_txns());
 }
 
 #[test]
-fn resolve_before_decide_aborts_transaction() {
-    let mut fixture = Fixture::new();
-    assert_eq!(fixture.run(Command::Resolve(Resolve { id: ID })), Reply::Decided(false));
-    assert_eq!(fixture.rejected(decide(1_000)), Rejection::Aborted);
-    assert_eq!(fixture.run(Command::Resolve(Resolve { id: ID })), Reply::Decided(false));
+fn resolve_before_prepare_aborts_transaction() {
+    let (mut fixture, prepare) = (Fixture::new(), |start_ms| Command::Prepare(participate(start_ms)));
+    assert_eq!(fixture.run(resolve()), Reply::Decided(false));
+    assert_eq!(fixture.rejected(prepare(1_000)), Rejection::Aborted);
+    assert_eq!(fixture.run(resolve()), Reply::Decided(false));
     // Much later the abort record is gone, but by then the commit deadline has passed too.
     fixture.0.apply(&arbitrary::packed(2_000 + TXN_ABORT_RECORD_TTL_MS, 0, &[])).unwrap();
     fixture.run(Command::Resolve(Resolve { id: TxnId(8) }));
-    assert_eq!(fixture.rejected(decide(1_000)), Rejection::Aborted);
+    assert_eq!(fixture.rejected(prepare(1_000)), Rejection::Aborted);
     let start_ms = fixture.0.time_ms() - TXN_DECIDED_WITHIN_MS + 1_000;
-    assert!(matches!(fixture.run(decide(start_ms)), Reply::Many(_)));
+    assert!(matches!(fixture.run(prepare(start_ms)), Reply::Many(_)));
+}
+
+#[test]
+fn delegated_result_can_be_recovered_only_after_a_commit() {
+    let id = ProposalId { sender: Sender { node: 2, incarnation: 1 }, sequence: 0 };
+    let results =
+        vec![(ProposalTag { id, acknowledged_below: 0, acknowledged: Vec::new() }, "result".into())];
+    let delegated =
+        Command::Delegated(Delegated { results, commit: Box::new(Command::Prepare(participate(1_000))) });
+    for commits in [false, true] {
+        let mut fixture = Fixture::new();
+        fixture.run(delegated.clone());
+        let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(fixture.0.freeze()).collect();
+        fixture.0 = crate::snapshot::read_all(1, &chunks).unwrap();
+        assert_eq!(fixture.rejected(Command::Recover(Recover { id })), Rejection::Locked);
+        fixture.run(finish(commits));
+        let recovered = fixture.run(Command::Recover(Recover { id }));
+        assert_eq!(matches!(recovered, Reply::Recovered(_)), commits, "{recovered:?}");
+        assert_eq!(recovered == Reply::Decided(false), !commits);
+    }
+}
+
+#[test]
+fn plain_set_has_the_same_effect_in_a_prepare_as_in_a_transaction() {
+    let write = set_full("new", Content::Text, Expiry::Keep, Condition::None);
+    for exists in [false, true] {
+        let results = [Command::Txn(txn(vec![write.clone()])), prepare(vec![write.clone()])].map(|commit| {
+            let mut fixture = Fixture::new();
+            if exists {
+                fixture.run(set_full("old", Content::Octets, Expiry::AfterMs(60_000), Condition::None));
+            }
+            let reply = fixture.run(commit);
+            let speculated = fixture.0.get_or_defer(&k(), &crate::map::ValuePart::Speculative);
+            fixture.run(finish(true));
+            assert_eq!(speculated, fixture.0.get(&k()));
+            (reply, speculated)
+        });
+        assert_eq!(results[0], results[1]);
+    }
 }
 
 fn acquire_lock() -> Command {
@@ -259,13 +296,7 @@ fn command_does_not_overtake_a_rejected_one_that_shares_a_key() {
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let release =
         ReleaseSlots { id: TxnId(1), coordinator: 2, slots: [leaving.slot()].into_iter().collect() };
-    let prepare = Prepare {
-        id: TxnId(1),
-        coordinator: 2,
-        in_order: true,
-        is_pipeline: false,
-        txn: txn(vec![delete(&leaving)]),
-    };
+    let prepare = Prepare::lock(TxnId(1), txn(vec![delete(&leaving)]));
     for (obstacle, rejection) in [
         (Command::ReleaseSlots(release), Rejection::NotOwner),
         (Command::Prepare(prepare), Rejection::Locked),

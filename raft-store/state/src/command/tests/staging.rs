@@ -30,7 +30,7 @@ fn set_staged(id: TxnId) -> Command {
 
 fn prepare(id: u128, commands: Vec<Command>) -> Command {
     let txn = Txn::new(Vec::new(), commands);
-    Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order: false, is_pipeline: false, txn })
+    Command::Prepare(Prepare::lock(TxnId(id), txn))
 }
 
 fn finish(id: TxnId, commits: bool) -> Command {

@@ -120,10 +120,7 @@ fn invalidation_waits_for_locked_keys() {
     use crate::command::{Finish, Prepare, TxnId};
     let mut map = TtlMap::owning_all();
     let txn = Txn::new(Vec::new(), vec![set("a", &["red"], Condition::None)]);
-    apply(
-        &mut map,
-        Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn }),
-    );
+    apply(&mut map, Command::Prepare(Prepare::lock(TxnId(1), txn)));
     let all = |one| Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: vec![one] });
     for one in [tag("red"), prefix("a")] {
         assert_eq!(apply(&mut map, all(one)), Reply::Rejected(Rejection::Locked));

@@ -179,7 +179,7 @@ impl IncomingMigration {
         }
         self.0 = None;
         keyspace.discard(&copied.without(slots));
-        txns.record_commit(*id, &[*from], keyspace);
+        txns.record_acquisition(*id, *from, keyspace);
         let all = keyspace.owned().union(slots);
         keyspace.record_bulk_change(ChangeKind::AcquiredSlots(*from), *version);
         Ok(keyspace.set_owned(all))

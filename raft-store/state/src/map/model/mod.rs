@@ -83,9 +83,7 @@ impl Model {
             replies.push(result.unwrap_or_else(Reply::Rejected));
         }
         let weight = |command: &Command| match command {
-            Command::Txn(txn)
-            | Command::Prepare(Prepare { txn, .. })
-            | Command::Decide(Decide { txn, .. }) => txn.commands.len().max(1),
+            Command::Txn(txn) | Command::Prepare(Prepare { txn, .. }) => txn.commands.len().max(1),
             Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
             Command::Idempotent(c) => 1 + c.branch.then.len().max(c.branch.otherwise.len()),
             Command::CopySlots(c) => c.keys.len().max(1),
@@ -168,8 +166,11 @@ impl Model {
         for key in command.keys() {
             self.expire_fields(key);
         }
-        if let Command::Decide(c) = command {
+        if let Command::Prepare(c) = command {
             self.check_can_commit(c.id, c.start_ms)?;
+            if self.owned.is_empty() {
+                return Err(Rejection::NotOwner);
+            }
         }
         if let Command::Idempotent(c) = command {
             return self.idempotent(c);
@@ -230,7 +231,6 @@ impl Model {
             Command::Flush(c) => self.flush(c.namespace, &c.slots),
             Command::Prepare(c) => self.prepare(c),
             Command::Finish(c) => self.finish(c),
-            Command::Decide(c) => self.decide(c),
             Command::Resolve(c) => self.resolve(c),
             Command::Forget(c) => self.forget(c),
             Command::Evict(c) => self.evict(c),

@@ -11,6 +11,7 @@ pub(super) struct ModelTxn {
     keys: BTreeMap<Key, bool>,
     writes: BTreeMap<Key, Option<Entry>>,
     flushed: BTreeSet<Key>,
+    has_participants: bool,
     /// For a slot migration, the slots that the destination takes.
     pub(super) slots: Option<SlotSet>,
 }
@@ -69,7 +70,10 @@ impl Model {
             keys.keys().filter(|key| was_transient(key) || version(self, key) != version(&scratch, key));
         let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
         self.version = scratch.version;
-        self.prepared.insert(c.id, ModelTxn { keys, writes, ..ModelTxn::default() });
+        self.prepared.insert(
+            c.id,
+            ModelTxn { keys, writes, has_participants: !c.participants.is_empty(), ..ModelTxn::default() },
+        );
         Ok(reply)
     }
 
@@ -78,6 +82,9 @@ impl Model {
             self.drop_staged(|id| id == c.id);
         }
         let Some(txn) = self.prepared.remove(&c.id) else { return Ok(Reply::Done) };
+        if c.commits && txn.has_participants {
+            self.decided.insert(c.id, None);
+        }
         self.finish_release(txn.slots, c.commits);
         if c.commits && !txn.writes.is_empty() {
             self.version += 1;
@@ -104,15 +111,12 @@ impl Model {
         if is_late || self.decided.contains_key(&id) { Err(Rejection::Aborted) } else { Ok(()) }
     }
 
-    pub(super) fn decide(&mut self, c: &Decide) -> Result<Reply, Rejection> {
-        let reply = self.txn(&c.txn)?;
-        self.decided.insert(c.id, None);
-        Ok(reply)
-    }
-
     pub(super) fn resolve(&mut self, c: &Resolve) -> Result<Reply, Rejection> {
         if let Some(decision) = self.decided.get(&c.id) {
             return Ok(Reply::Decided(decision.is_none()));
+        }
+        if self.prepared.contains_key(&c.id) {
+            return Ok(Reply::Done);
         }
         let now_ms = self.time_ms;
         self.decided

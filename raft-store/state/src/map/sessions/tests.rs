@@ -196,7 +196,7 @@ fn delegated_commit_is_rejected_if_one_proposal_is_fenced() {
 fn retried_command_holds_back_the_rest_of_its_proposal_only() {
     let mut map = TtlMap::owning_all();
     let txn = Txn::new(Vec::new(), vec![incr()]);
-    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
+    let prepare = Prepare::lock(TxnId(1), txn);
     apply(&mut map, None, Command::Prepare(prepare));
     let other = Command::Get(Get::full(Key::new(0, b"other").unwrap()));
     let mut builder = BatchBuilder::new();
@@ -214,7 +214,7 @@ fn retried_command_holds_back_the_rest_of_its_proposal_only() {
 fn retried_command_does_not_hold_back_the_other_requests_of_its_proposal() {
     let mut map = TtlMap::owning_all();
     let txn = Txn::new(Vec::new(), vec![incr()]);
-    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
+    let prepare = Prepare::lock(TxnId(1), txn);
     apply(&mut map, None, Command::Prepare(prepare));
     let other = Command::Get(Get::full(Key::new(0, b"other").unwrap()));
     let mut builder = BatchBuilder::new();

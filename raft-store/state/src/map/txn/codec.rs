@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_base::codec::{
-    DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_value, put_varint,
-};
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::DEADLINE_MS_MAX;
 use quorate_base::slot::Slot;
@@ -24,11 +23,11 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
-    for (id, PreparedTxn { coordinator, since_ms, command_bytes, keys, flushed, slots, events: _ }) in
-        prepared
-    {
+    for (id, txn) in prepared {
+        let PreparedTxn { participants, since_ms, command_bytes, keys, results, flushed, slots, events: _ } =
+            txn;
         put_txn_id(out, *id);
-        put_u32(out, *coordinator);
+        put_value(out, &(participants, results));
         put_u64(out, *since_ms);
         put_varint(out, *command_bytes);
         put_varint(out, keys.len() as u64);
@@ -54,10 +53,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
             Decision::Aborted(since_ms) => (since_ms, None),
         };
         put_u64(out, *since_ms);
-        put_option(out, groups, |out, groups| {
-            put_varint(out, groups.len() as u64);
-            groups.iter().for_each(|group| put_u32(out, *group));
-        });
+        put_value(out, &groups);
     }
 }
 
@@ -85,20 +81,30 @@ pub(crate) fn txns(
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
-        let (coordinator, since_ms, command_bytes) = (input.u32()?, input.u64()?, input.varint()?);
+        let (participants, mut results): (_, Vec<(_, Bytes)>) = input.value()?;
+        results.iter_mut().for_each(|(_, result)| *result = Bytes::copy_from_slice(result));
+        let (since_ms, command_bytes) = (input.u64()?, input.varint()?);
         let keys: Vec<LockedKey> =
             (0..input.count()?).map(|_| locked_key(input, head, detached)).collect::<Result<_, _>>()?;
         let flushed = flushed(input)?;
         let slots = input.option(slot_set)?;
         txns.lock(
             id,
-            PreparedTxn { coordinator, since_ms, command_bytes, keys, flushed, slots, events: Vec::new() },
+            PreparedTxn {
+                participants,
+                since_ms,
+                command_bytes,
+                keys,
+                results,
+                flushed,
+                slots,
+                events: Vec::new(),
+            },
         );
     }
     for _ in 0..input.count()? {
         let (id, since_ms) = (txn_id(input)?, input.u64()?);
-        let groups = |input: &mut Decoder| (0..input.count()?).map(|_| input.u32()).collect();
-        let decision = match input.option(groups)? {
+        let decision = match input.value()? {
             Some(groups) => Decision::Committed(since_ms, groups),
             None => Decision::Aborted(since_ms),
         };

@@ -1,33 +1,35 @@
-//! Cross-group transactions: the state and steps of two-phase commit within one group.
+//! Cross-group transactions: the state and steps of a commit within one group (`docs/decisions/transactions.md`).
 //!
-//! The protocol is that of Gray, "Notes on Data Base Operating Systems" (1978). The last group is the
-//! coordinator group. Its log stores the decision, like the primary lock in Percolator (Peng and Dabek, OSDI
-//! 2010).
+//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction has committed
+//! exactly when all its participants have prepared, so no log has to store a decision before the client gets its reply.
 //!
-//! | Step | Group | Command |
-//! |---|---|---|
-//! | 1 | participants | `prepare`: dry-runs the commands, stores the results as write intents, and locks the keys |
-//! | 2 | coordinator | `decide`: atomically applies its own commands and records the commit |
-//! | 3 | participants | `finish`: applies the write intents and unlocks the keys |
-//! | 4 | coordinator | `forget`: deletes the commit record, which no participant needs any more |
+//! | Step | Command |
+//! |---|---|
+//! | 1 | `prepare`: computes the results, stores them as write intents, and locks the keys |
+//! | 2 | `finish`: applies the write intents, unlocks the keys, and records the commit |
+//! | 3 | `forget`: deletes the commit record, once all participants have finished |
 //!
-//! From step 1 to step 3, no other command may modify a locked key or read one that has a write intent. A
+//! From step 1 to step 2, no other command may modify a locked key or read one that has a write intent. A
 //! locked key does not expire, and a flush removes it only once it is unlocked. All keys therefore stay as
-//! the transaction saw them until it takes effect atomically at step 2.
+//! the transaction saw them until it takes effect atomically with its last prepare.
 //!
-//! A participant that does not learn the outcome queries it (`resolve`). If there is no decision, the
-//! coordinator group records an abort, so a late `decide` is rejected. The abort record is kept for
-//! [`TXN_ABORT_RECORD_TTL_MS`]; a `decide` older than [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
+//! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared records an
+//! abort, so a late `prepare` is rejected. The abort record is kept for [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than
+//! [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
+//!
+//! In a slot migration, the source prepares, and the destination records the commit when it takes the slots.
 
 mod codec;
+mod intents;
 pub(super) mod scratch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::{
-    TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
+    SMALL_COLLECTION_BYTES_MAX, TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
     TXN_PREPARED_COLLECTION_BYTES_MAX, TXNS_DECIDED_MAX,
 };
 use quorate_base::slot::Slot;
@@ -35,13 +37,14 @@ use quorate_base::{GroupId, mutant};
 
 use super::fill_lease::has_fill_leases;
 use super::{
-    Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
-    revoke_fill_lease,
+    Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, Lookup, SlotSet,
+    TtlMap, revoke_fill_lease,
 };
-use crate::command::{Access, Command, Content, Rejection, Txn, TxnId};
+use crate::command::{Access, Command, Content, Prepare, ProposalId, Rejection, TxnId};
 use crate::key_hash::KeyHash;
 
 pub(crate) use self::codec::{put_txns, txns};
+pub(crate) use self::intents::Intents;
 
 /// A locked key and its lock holders.
 type LockEntry = (Key, Vec<LockHolder>);
@@ -54,16 +57,22 @@ struct GroupTxns {
 
     /// The lock table, indexed by slot and key hash. It is derived from `prepared`.
     locks: BTreeMap<(Slot, KeyHash), Vec<LockEntry>>,
+    /// The sum of [`PreparedTxn::bytes`].
+    prepared_bytes: usize,
 }
 
-/// A transaction that is prepared here and decided by another group.
-#[derive(Debug, Clone)]
+/// A transaction that is prepared here and has not finished.
+#[derive(Debug, Clone, Default)]
 struct PreparedTxn {
-    coordinator: GroupId,
+    /// The groups on which its outcome depends.
+    participants: Vec<GroupId>,
     since_ms: u64,
     /// The size of its commands. It stands for the elements that they add to large collections.
     command_bytes: u64,
+    /// In ascending order.
     keys: Vec<LockedKey>,
+    /// The results of the [delegated](crate::command::Delegated) proposals that commit with it.
+    results: Vec<(ProposalId, Bytes)>,
     /// The namespaces flushed since the prepare, by slot. A retried flush may omit slots that it already
     /// covered.
     flushed: BTreeSet<(NamespaceId, Slot)>,
@@ -114,8 +123,8 @@ pub(super) struct KeyLock {
 /// An unfinished transaction that this group's leader must drive to completion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverdueTxn {
-    /// The transaction is prepared here, and the given coordinator group must be queried for its outcome.
-    Prepared(TxnId, GroupId),
+    /// The transaction is prepared here, and these groups must be queried for its outcome.
+    Prepared(TxnId, Vec<GroupId>),
     /// The transaction committed here. These participants may not have finished yet.
     Committed(TxnId, Vec<GroupId>),
     /// An incoming slot migration or a staged value was abandoned.
@@ -136,7 +145,8 @@ impl PreparedTxn {
         };
         let keys =
             self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked));
-        keys.sum::<usize>().max(self.command_bytes as usize)
+        let results: usize = self.results.iter().map(|(_, result)| result.len()).sum();
+        keys.sum::<usize>().max(self.command_bytes as usize) + results
     }
 
     /// Returns whether the transaction writes any key, or a flush removes one when it finishes.
@@ -167,6 +177,7 @@ impl GroupTxns {
                 }
             }
         }
+        self.prepared_bytes += txn.bytes();
         self.prepared.insert(id, txn);
         newly_locked
     }
@@ -174,6 +185,7 @@ impl GroupTxns {
     /// Removes a prepared transaction and its locks. Returns it, and the keys that are now unlocked.
     fn unlock(&mut self, id: TxnId) -> Option<(PreparedTxn, Vec<Key>)> {
         let txn = self.prepared.remove(&id)?;
+        self.prepared_bytes -= txn.bytes();
         let mut unlocked = Vec::new();
         for LockedKey { key, .. } in &txn.keys {
             let location = KeyLocation::of(key);
@@ -202,10 +214,14 @@ impl GroupTxns {
         subset
     }
 
+    fn holders(&self, at: KeyLocation<'_>) -> &[LockHolder] {
+        let bucket = self.locks.get(&(at.slot, at.hash));
+        let locked = bucket.and_then(|bucket| bucket.iter().find(|(key, _)| KeyRef::from(key) == at.key));
+        locked.map_or(&[], |(_, holders)| holders)
+    }
+
     fn find(&self, at: KeyLocation<'_>) -> Option<KeyLock> {
-        let bucket = self.locks.get(&(at.slot, at.hash))?;
-        let (_, holders) = bucket.iter().find(|(key, _)| KeyRef::from(key) == at.key)?;
-        holders.iter().map(|holder| holder.lock).reduce(|one, other| KeyLock {
+        self.holders(at).iter().map(|holder| holder.lock).reduce(|one, other| KeyLock {
             is_hidden: one.is_hidden || other.is_hidden,
             is_present: one.is_present || other.is_present,
             since_ms: one.since_ms.min(other.since_ms),
@@ -228,100 +244,86 @@ pub struct Transactions {
     last_commit: u64,
 }
 
-/// The participant's side of two-phase commit.
-impl Transactions {
-    /// Locks a transaction's keys until it is decided. `scratch` contains these keys as the transaction would
-    /// leave them.
-    pub(crate) fn prepare(
+impl TtlMap {
+    /// Locks the keys of a transaction whose commands have run, and stores its write intents.
+    pub(crate) fn prepare_txn(
         &mut self,
-        id: TxnId,
-        coordinator: GroupId,
-        txn: &Txn,
-        scratch: &Keyspace,
-        keyspace: &mut Keyspace,
-        invalidations: &InvalidationTable,
+        prepare: &Prepare,
+        mut intents: Intents<'_>,
     ) -> Result<(), Rejection> {
-        let view = KeyView::new(keyspace, self, invalidations);
-        let uses = txn.commands.iter().flat_map(Command::uses);
-        let written: BTreeSet<&Key> =
-            uses.filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key).collect();
-        let lock_key = |key: &Key| {
-            let at = KeyLocation::of(key);
-            let (before, after) = (keyspace.stored(at), scratch.stored(at));
-            let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
-            // A key that was created and removed again needs a write intent too, or a `WATCH` would miss it. It has
-            // left a new tombstone version, which may also stem from another key in the slot.
-            let was_transient = after.is_none()
-                && scratch.slots().tombstone_version(at.slot) > keyspace.version()
-                && written.contains(key);
-            let change = (was_transient || version(&after) != version(&before)).then_some(after);
-            let is_lock = change.is_some() && scratch.is_lock(at);
-            LockedKey { key: key.detached(), is_present: view.visible(at).is_some(), change, is_lock }
-        };
-        // Keys that are only read are locked too. Otherwise they could change before the commit, and the
-        // transaction would not be serializable.
-        let keys = txn.all_keys().collect::<BTreeSet<_>>().into_iter().map(lock_key);
-        let keys: Vec<_> = keys.filter(|locked| !mutant!(ForgetReads) || locked.change.is_some()).collect();
-        if self.is_prepared(id) {
+        if self.txns.is_prepared(prepare.id) {
             return Err(Rejection::Aborted);
         }
-        let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
-        let command_bytes = txn.commands.iter().map(Command::bytes).sum::<usize>() as u64;
+        // Keys that are only read are locked too. Otherwise they could change before the commit, and the
+        // transaction would not be serializable.
+        let mut keys = intents.take_keys(self);
+        keys.retain(|locked| !mutant!(ForgetReads) || locked.change.is_some());
         let txn = PreparedTxn {
-            coordinator,
-            since_ms,
-            command_bytes,
+            participants: prepare.participants.clone(),
+            since_ms: self.time_ms(),
+            command_bytes: prepare.txn.commands.iter().map(Command::bytes).sum::<usize>() as u64,
             keys,
-            flushed,
-            slots: None,
-            events: Vec::new(),
+            events: intents.scratch.events().take(),
+            ..PreparedTxn::default()
         };
-        let (bytes, prepared_bytes) = (txn.bytes(), self.prepared().map(PreparedTxn::bytes).sum::<usize>());
+        let prepared_bytes = self.txns.shared.as_ref().map_or(0, |txns| txns.prepared_bytes);
         // A transaction that exceeds the limit is prepared alone.
-        if prepared_bytes > 0 && bytes + prepared_bytes > TXN_PREPARED_BYTES_MAX {
+        if prepared_bytes > 0 && txn.bytes() + prepared_bytes > TXN_PREPARED_BYTES_MAX {
             return Err(Rejection::Locked);
         }
-        // Reserve the versions that the dry run assigned, because the reply has already reported them.
-        keyspace.skip_to_version(scratch.version());
-        mutant!(SeePrepared => for locked in &txn.keys {
-            if let Some(change) = &locked.change {
-                self.apply_intent(&locked.key, change.clone(), locked.is_lock, keyspace, invalidations);
+        // Reserve the versions of the intents, because the reply reports them.
+        self.keyspace.skip_to_version(intents.scratch.version());
+        mutant!(SeePrepared => for LockedKey { key, change, is_lock, .. } in &txn.keys {
+            if let Some(change) = change {
+                self.txns.apply_intent(key, change.clone(), *is_lock, &mut self.keyspace, &self.invalidations);
             }
         });
-        for key in self.make_mut().lock(id, txn) {
-            keyspace.suspend_expiry(&key);
+        for key in self.txns.make_mut().lock(prepare.id, txn) {
+            self.keyspace.suspend_expiry(&key);
         }
+        self.staged.mark_prepared(prepare.id, &prepare.txn);
         Ok(())
     }
+}
 
-    /// Keeps the keyspace events of a prepared transaction until it commits.
-    pub(crate) fn defer_events(&mut self, id: TxnId, events: Vec<KeyEvent>) {
-        if let Some(txn) = self.make_mut().prepared.get_mut(&id) {
-            txn.events = events;
+/// Prepared transactions.
+impl Transactions {
+    /// Keeps the results of delegated proposals until a prepared transaction commits.
+    pub(crate) fn defer_results<'r>(
+        &mut self,
+        id: TxnId,
+        results: impl Iterator<Item = (ProposalId, &'r Bytes)>,
+    ) {
+        let txns = self.make_mut();
+        let Some(txn) = txns.prepared.get_mut(&id) else { return };
+        for (proposal, result) in results {
+            txns.prepared_bytes += result.len();
+            txn.results.push((proposal, result.clone()));
         }
     }
 
-    /// Locks the slots of an outgoing migration until the destination group `coordinator` has decided.
+    pub(super) fn results_of(&self, id: TxnId) -> &[(ProposalId, Bytes)] {
+        self.shared.as_ref().and_then(|txns| txns.prepared.get(&id)).map_or(&[], |txn| &txn.results)
+    }
+
+    /// Returns whether the outcome of a delegated proposal is that of a transaction that has not finished.
+    pub(crate) fn has_result_of(&self, proposal: ProposalId) -> bool {
+        self.prepared().any(|txn| txn.results.iter().any(|(own, _)| *own == proposal))
+    }
+
+    /// Locks the slots of an outgoing migration until the group `destination` has decided.
     pub(super) fn prepare_release(
         &mut self,
         id: TxnId,
-        coordinator: GroupId,
+        destination: GroupId,
         slots: SlotSet,
-        now_ms: u64,
+        since_ms: u64,
     ) -> Result<(), Rejection> {
         if self.is_prepared(id) {
             return Err(Rejection::Aborted);
         }
-        let txn = PreparedTxn {
-            coordinator,
-            command_bytes: 0,
-            since_ms: now_ms,
-            keys: Vec::new(),
-            flushed: BTreeSet::new(),
-            slots: Some(slots),
-            events: Vec::new(),
-        };
-        self.make_mut().lock(id, txn);
+        let (participants, slots) = (vec![destination], Some(slots));
+        self.make_mut().lock(id, PreparedTxn { participants, since_ms, slots, ..PreparedTxn::default() });
         Ok(())
     }
 
@@ -335,6 +337,10 @@ impl Transactions {
         events: &mut KeyEvents,
     ) -> Option<SlotSet> {
         let (txn, unlocked) = Arc::make_mut(self.shared.as_mut()?).unlock(id)?;
+        // Without the record, a participant that has yet to finish would conclude that this one never prepared.
+        if commits && txn.slots.is_none() && !txn.participants.is_empty() {
+            self.insert_commit(id, txn.participants.clone(), keyspace.time_ms());
+        }
         self.tidy();
         for key in &unlocked {
             keyspace.resume_expiry(key);
@@ -430,7 +436,7 @@ impl Transactions {
     }
 }
 
-/// The coordinator group's side of two-phase commit.
+/// Commit and abort records.
 impl Transactions {
     pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64, now_ms: u64) -> Result<(), Rejection> {
         let decided = self.shared.as_ref().map(|txns| &txns.decided);
@@ -446,22 +452,26 @@ impl Transactions {
         Ok(())
     }
 
-    pub(crate) fn record_commit(&mut self, id: TxnId, participants: &[GroupId], keyspace: &Keyspace) {
-        let decision = Decision::Committed(keyspace.time_ms(), participants.to_vec());
-        if !mutant!(ForgetDecision) {
-            self.make_mut().decided.insert(id, decision);
-        }
+    /// Records that the destination of a slot migration has taken the slots of `source`.
+    pub(crate) fn record_acquisition(&mut self, id: TxnId, source: GroupId, keyspace: &Keyspace) {
+        self.insert_commit(id, vec![source], keyspace.time_ms());
         self.last_commit = keyspace.version();
     }
 
-    /// Returns whether a transaction committed. An undecided one is aborted.
-    pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<bool, Rejection> {
-        let decided = &mut self.make_mut().decided;
-        match decided.get(&id) {
-            Some(Decision::Committed(..)) => return Ok(true),
-            Some(Decision::Aborted(_)) => return Ok(false),
+    fn insert_commit(&mut self, id: TxnId, participants: Vec<GroupId>, now_ms: u64) {
+        if !mutant!(ForgetDecision) {
+            self.make_mut().decided.insert(id, Decision::Committed(now_ms, participants));
+        }
+    }
+
+    /// Returns whether a transaction committed, or `None` if it is prepared. An unknown one is aborted.
+    pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<Option<bool>, Rejection> {
+        match self.shared.as_ref().and_then(|txns| txns.decided.get(&id)) {
+            Some(decision) => return Ok(Some(matches!(decision, Decision::Committed(..)))),
+            None if self.is_prepared(id) => return Ok(None),
             None => {}
         }
+        let decided = &mut self.make_mut().decided;
         let is_retained = |decision: &Decision| match decision {
             Decision::Committed(..) => true,
             Decision::Aborted(since_ms) => now_ms.saturating_sub(*since_ms) <= TXN_ABORT_RECORD_TTL_MS,
@@ -470,9 +480,9 @@ impl Transactions {
         if decided.len() >= TXNS_DECIDED_MAX {
             return Err(Rejection::Locked);
         }
-        // The participant will roll back, so the abort must be recorded to reject a later `decide`.
+        // The other participants will roll back, so the abort must be recorded to reject a later `prepare`.
         decided.insert(id, Decision::Aborted(now_ms));
-        Ok(false)
+        Ok(Some(false))
     }
 
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
@@ -511,7 +521,7 @@ impl Transactions {
         self.shared.as_ref().is_some_and(|txns| !txns.locks.is_empty())
     }
 
-    /// Returns whether a transaction or slot migration is prepared here and awaits another group's decision.
+    /// Returns whether a transaction or slot migration is prepared here and has not finished. It may have committed.
     pub fn has_prepared_txns(&self) -> bool {
         self.shared.as_ref().is_some_and(|txns| !txns.prepared.is_empty())
     }
@@ -533,6 +543,36 @@ impl Transactions {
             self.key_lock(KeyLocation::of(key)).is_some_and(|lock| lock.is_hidden || access != Access::Reads)
         };
         self.has_locked_keys() && command.uses().any(is_blocked)
+    }
+
+    /// Like [`Self::is_blocked_by_lock`], but for the time after the transactions for which `is_finishing` is true.
+    pub fn stays_blocked(&self, command: &Command, is_finishing: impl Fn(TxnId) -> bool) -> bool {
+        let Some(txns) = self.shared.as_ref().filter(|_| self.is_blocked_by_lock(command)) else {
+            return false;
+        };
+        command.uses().any(|(key, access)| {
+            let mut holders = txns.holders(KeyLocation::of(key)).iter();
+            holders
+                .any(|holder| (holder.lock.is_hidden || access != Access::Reads) && !is_finishing(holder.id))
+        })
+    }
+
+    pub(crate) fn is_locked(&self, key: &Key) -> bool {
+        self.has_locked_keys() && self.key_lock(KeyLocation::of(key)).is_some()
+    }
+
+    /// Returns what a key will be if the transaction that has a write intent on it commits, unless that is large.
+    #[cold]
+    pub(super) fn small_intent(&self, key: &Key) -> Option<Lookup> {
+        let txns = self.shared.as_ref()?;
+        let holder = txns.holders(KeyLocation::of(key)).first()?;
+        let keys = &txns.prepared.get(&holder.id)?.keys;
+        match keys[keys.binary_search_by(|locked| locked.key.cmp(key)).ok()?].change.as_ref()? {
+            Some(entry) => {
+                (entry.len <= SMALL_COLLECTION_BYTES_MAX as u64).then(|| Lookup::Hit(entry.clone()))
+            }
+            None => Some(Lookup::Miss),
+        }
     }
 
     pub(crate) fn has_locks_in_any(&self, slots: &SlotSet) -> bool {
@@ -582,7 +622,7 @@ impl Transactions {
         let Some(txns) = &self.shared else { return Vec::new() };
         let prepared =
             txns.prepared.iter().filter(|(_, txn)| txn.since_ms <= time_ms && !mutant!(TxnDeadlock));
-        let prepared = prepared.map(|(id, txn)| OverdueTxn::Prepared(*id, txn.coordinator));
+        let prepared = prepared.map(|(id, txn)| OverdueTxn::Prepared(*id, txn.participants.clone()));
         let committed = txns.decided.iter().filter_map(|(id, decision)| match decision {
             Decision::Committed(since_ms, groups) if *since_ms <= time_ms => {
                 Some(OverdueTxn::Committed(*id, groups.clone()))

@@ -297,8 +297,7 @@ mod tests {
         assert_eq!(apply(&mut recording(), 1, &[Command::Txn(txn.clone())]), expected);
         for commits in [false, true] {
             let (mut map, id) = (recording(), TxnId(1));
-            let prepare =
-                Prepare { id, coordinator: 2, in_order: false, is_pipeline: false, txn: txn.clone() };
+            let prepare = Prepare::lock(id, txn.clone());
             assert!(apply(&mut map, 1, &[Command::Prepare(prepare)]).is_empty());
             let events = apply(&mut map, 2, &[Command::Finish(Finish { id, commits })]);
             assert_eq!(events, if commits { &expected[..] } else { &expected[..0] });

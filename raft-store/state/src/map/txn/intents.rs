@@ -1,0 +1,149 @@
+//! Computes the replies and the write intents of a transaction that prepares, without changing any key.
+//!
+//! In general, commands run on a scratch copy of their keys. The two most frequent ones need no copy: a read of a key that
+//! the transaction does not change, and a plain `SET` of a key that it does not use otherwise. Either way, an intent is a
+//! complete entry, so applying it cannot fail and does not depend on when that happens.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::swap;
+
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::DETACHED_BYTES_MAX;
+
+use super::LockedKey;
+use crate::command::{Access, Command, Condition, Content, Reply, Set, Txn, Written};
+use crate::map::{Entry, KeyLocation, TtlMap, revoke_fill_lease};
+
+/// What a transaction does with a key.
+#[derive(Debug)]
+enum KeyUse {
+    Read,
+    /// Contains the write intent once the command has run.
+    Overwritten(Option<Entry>),
+    Copied {
+        is_written: bool,
+    },
+}
+
+impl KeyUse {
+    fn is_written(&self) -> bool {
+        matches!(self, Self::Overwritten(_) | Self::Copied { is_written: true })
+    }
+
+    fn add(&mut self, other: &Self) {
+        if !matches!((&*self, other), (Self::Read, Self::Read)) {
+            *self = Self::Copied { is_written: self.is_written() || other.is_written() };
+        }
+    }
+}
+
+/// The effects of a transaction's commands so far.
+#[derive(Debug)]
+pub(crate) struct Intents<'t> {
+    uses: BTreeMap<&'t Key, KeyUse>,
+    /// Contains the copied keys. It also assigns all versions, and records the keyspace events.
+    pub(crate) scratch: TtlMap,
+}
+
+impl<'t> Intents<'t> {
+    /// Begins the run of a transaction whose keys the group owns.
+    pub(crate) fn new(txn: &'t Txn, map: &mut TtlMap) -> Self {
+        let has_events = map.events().is_enabled();
+        let mut uses: BTreeMap<&Key, KeyUse> = BTreeMap::new();
+        let mut add = |key, own: KeyUse| {
+            uses.entry(key).and_modify(|earlier| earlier.add(&own)).or_insert(own);
+        };
+        for (key, _) in &txn.watched {
+            add(key, KeyUse::Copied { is_written: false });
+        }
+        for command in &txn.commands {
+            match command {
+                Command::Get(get) => add(&get.key, KeyUse::Read),
+                Command::Set(set) if is_plain(set) && !has_events => add(&set.key, KeyUse::Overwritten(None)),
+                other => {
+                    for (key, access) in other.own_keys() {
+                        add(key, KeyUse::Copied { is_written: access != Access::Reads });
+                    }
+                }
+            }
+        }
+        let copied = uses.iter().filter(|(_, used)| matches!(used, KeyUse::Copied { .. }));
+        let mut scratch = map.scratch_copy(&copied.map(|(key, _)| *key).collect::<BTreeSet<_>>());
+        scratch.events().enable(has_events);
+        Self { uses, scratch }
+    }
+
+    /// Runs the transaction's next command, on the budget of `map`.
+    pub(crate) fn run(&mut self, command: &Command, map: &mut TtlMap) -> Reply {
+        match (command, command.key().and_then(|key| self.uses.get_mut(key))) {
+            (Command::Get(_), Some(KeyUse::Read)) => command.apply(None, map),
+            (Command::Set(set), Some(KeyUse::Overwritten(intent))) => {
+                let (entry, written) = overwrite(set, map, &mut self.scratch);
+                *intent = Some(entry);
+                Reply::Written(written)
+            }
+            _ => {
+                swap(&mut map.budget, &mut self.scratch.budget);
+                let reply = command.apply(None, &mut self.scratch);
+                swap(&mut map.budget, &mut self.scratch.budget);
+                reply
+            }
+        }
+    }
+
+    /// Takes all keys of the transaction in ascending order, with their write intents.
+    pub(super) fn take_keys(&mut self, map: &TtlMap) -> Vec<LockedKey> {
+        let scratch = &self.scratch.keyspace;
+        let mut keys = Vec::with_capacity(self.uses.len());
+        for (key, used) in std::mem::take(&mut self.uses) {
+            let at = KeyLocation::of(key);
+            let before = map.keyspace.find(at);
+            let change = match used {
+                KeyUse::Read => None,
+                KeyUse::Overwritten(entry) => Some(entry),
+                KeyUse::Copied { is_written } => {
+                    let after = scratch.find(at);
+                    // A key that was created and removed again needs a write intent too, or a `WATCH` would miss it. It
+                    // has left a new tombstone version, which may also stem from another key in the slot.
+                    let was_transient = is_written
+                        && after.is_none()
+                        && scratch.slots().tombstone_version(at.slot) > map.keyspace.version();
+                    let has_changed = after.as_ref().map(|found| found.record.stamp.version)
+                        != before.as_ref().map(|found| found.record.stamp.version);
+                    (was_transient || has_changed).then(|| after.map(|found| found.to_entry()))
+                }
+            };
+            let is_lock = change.is_some() && scratch.is_lock(at);
+            let is_present = before.is_some_and(|found| map.view().is_alive(&found));
+            keys.push(LockedKey { key: key.detached(), is_present, change, is_lock });
+        }
+        keys
+    }
+}
+
+fn is_plain(set: &Set) -> bool {
+    set.condition == Condition::None
+        && matches!(set.content, Content::Octets | Content::Text)
+        && set.value.len() < DETACHED_BYTES_MAX
+}
+
+/// Returns the entry that a plain `SET` would write, and its reply.
+fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) {
+    let (at, now_ms, keyspace) = (KeyLocation::of(&set.key), map.time_ms(), &mut scratch.keyspace);
+    let current = map.view().visible(at).map(|found| found.record.stamp);
+    let deadline = keyspace.cap_deadline(at, keyspace.deadline(at, set.expiry, current));
+    let (version, len) = (keyspace.next_version(), set.value.len() as u64);
+    revoke_fill_lease(keyspace, at);
+    let entry = Entry {
+        // The command's value would keep its whole log entry in memory.
+        value: Bytes::copy_from_slice(&set.value),
+        len,
+        content: set.content.clone(),
+        version,
+        deadline,
+        created_ms: current.map_or(now_ms, |stamp| stamp.created_ms),
+        modified_ms: now_ms,
+    };
+    (entry, Written { version, created: current.is_none(), deadline, value: None, len })
+}

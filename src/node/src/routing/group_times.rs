@@ -1,0 +1,34 @@
+//! The latest time of each group that this node's transactions have seen.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use quorate_base::GroupId;
+use quorate_group::Group;
+use tokio::time::Instant;
+
+use crate::limits::TXN_START_TIME_AGE_MAX;
+
+/// For each group, a group time in ms, and when this node learned it.
+#[derive(Debug, Default)]
+pub(crate) struct GroupTimes(Mutex<BTreeMap<GroupId, (u64, Instant)>>);
+
+impl GroupTimes {
+    pub(crate) fn learn(&self, group: GroupId, time_ms: u64) {
+        let mut times = self.0.lock();
+        let known_ms = times.get(&group).map_or(0, |(known_ms, _)| *known_ms);
+        times.insert(group, (time_ms.max(known_ms), Instant::now()));
+    }
+
+    /// Returns a time that the group has reached recently, in ms.
+    pub(crate) fn recent(&self, group: GroupId) -> Option<u64> {
+        let (time_ms, learned_at) = *self.0.lock().get(&group)?;
+        (learned_at.elapsed() < TXN_START_TIME_AGE_MAX).then_some(time_ms)
+    }
+
+    /// Returns whether a replica has yet to apply a prepare of this node.
+    pub(super) fn is_ahead_of(&self, replica: &Group) -> bool {
+        let known = self.0.lock().get(&replica.id()).copied();
+        known.is_some_and(|(time_ms, _)| !replica.leads() && replica.map().read().time_ms() < time_ms)
+    }
+}
