@@ -297,7 +297,9 @@ impl Overlay {
             );
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
-        let read = |key: &Key| Read::new(key.clone(), self.consistency, ValuePart::UnlessLarge);
+        let is_validated = self.consistency == Consistency::Local;
+        let part = if is_validated { ValuePart::Speculative } else { ValuePart::UnlessLarge };
+        let read = |key: &Key| Read::new(key.clone(), self.consistency, part.clone());
         let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = match self.consistency {
             Consistency::Local => self.node.read_optimistically(reads, self.deadline).await,

@@ -1,7 +1,7 @@
 //! The queues of the script scheduler. A job waits behind the running batch with the same first key.
 //!
 //! A job whose keys span groups also waits behind a running batch with which it shares another key. Separately, they
-//! would conflict, and then take turns at a whole two-phase commit each. In one queue they share the next commit.
+//! would conflict, and then take turns at a whole cross-group commit each. In one queue they share the next commit.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

@@ -80,12 +80,10 @@ struct QueuedJob {
 }
 
 /// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins, because a
-/// failed two-phase commit costs several round trips.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// failed commit costs several round trips.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Contention {
     None,
-    /// The previous batch may still have write intents, which a stale read would miss.
-    Queued,
     /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait again.
     Conflicted,
 }
@@ -263,7 +261,6 @@ impl ScriptScheduler {
         while !next.is_empty() {
             // After a panic the queue must still be served, or the key would be blocked forever.
             drop(AssertUnwindSafe(self.execute_batch(&node, next, &mut contention)).catch_unwind().await);
-            contention = contention.max(Contention::Queued);
             next = self.queues.lock().next_batch(&key);
         }
     }
@@ -337,13 +334,11 @@ impl ScriptScheduler {
         if Instant::now() >= deadline {
             return Err(not_committed(timed_out()));
         }
-        if *contention != Contention::None && node.spans_groups(&keys) {
+        if *contention == Contention::Conflicted && node.spans_groups(&keys) {
             consistency = Consistency::Linearizable;
-            if *contention == Contention::Conflicted {
-                keys.sort_unstable();
-                keys.dedup();
-                optimistic.latch(&keys).await?;
-            }
+            keys.sort_unstable();
+            keys.dedup();
+            optimistic.latch(&keys).await?;
         }
         loop {
             let started_at = Instant::now();
