@@ -20,18 +20,13 @@ impl Node {
         deadline: Instant,
     ) -> Result<WriteOk> {
         let (command, unwrap) = request.wrap(command)?;
-        self.check_idempotent(&command)?;
-        let result = self.write(command, deadline).await?;
-        let reply = unwrap(result.reply).map_err(|error| error.group(result.group))?;
-        Ok(WriteOk { reply, ..result })
-    }
-
-    /// Refuses an idempotent write whose keys span groups, because one log entry must store its changes and its reply.
-    pub fn check_idempotent(&self, command: &Command) -> Result<()> {
+        // Across groups, the stored reply comes from a dry run, whose versions are not those that the keys get.
         if self.spans_groups(command.keys()) {
             let detail = "the keys of an idempotent request must share a {hash tag}";
             return Err(Error::not_applied(ErrorKind::BadRequest, detail));
         }
-        Ok(())
+        let result = self.write(command, deadline).await?;
+        let reply = unwrap(result.reply).map_err(|error| error.group(result.group))?;
+        Ok(WriteOk { reply, ..result })
     }
 }

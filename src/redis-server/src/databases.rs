@@ -27,13 +27,12 @@ pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: Namespac
     Err(Value::err(format_args!("database {selected} was deleted; SELECT another database")))
 }
 
-/// Checks the destination database of `MOVE` and `COPY`, and the groups of `CACHE.ONCE`.
+/// Checks the destination database of `MOVE` and `COPY`.
 #[inline]
 pub(crate) fn check_plan(node: &ClusterNode, context: &Context, plan: &Plan) -> Result<(), Value> {
     if let Plan::Write { commands, .. } = plan {
         let mut first = commands.first();
         if let Some(once @ Command::Idempotent(_)) = first {
-            node.check_idempotent(once)?;
             first = once.nested().next();
         }
         let destination = match first {

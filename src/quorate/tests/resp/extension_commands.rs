@@ -49,7 +49,7 @@ async fn invalidation_negative_caching_and_idempotent_writes() {
         assert_eq!(other.call("CACHE.ONCE b RPUSH queue x y").await, ":2");
     }
     assert!(one.call("CACHE.ONCE a INCRBY hits 5").await.contains("already used for a different request"));
-    for wrong in ["CACHE.ONCE c GET hits", "CACHE.ONCE c EVAL return(1) 0", "CACHE.ONCE c MSET a 1 b 2 c 3"] {
+    for wrong in ["CACHE.ONCE c GET hits", "CACHE.ONCE c EVAL return(1) 0"] {
         assert!(one.call(wrong).await.starts_with('-'), "{wrong}");
     }
     for wrong in
@@ -97,7 +97,7 @@ async fn log_entries(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_commands_share_log_entries() {
     const COUNT: usize = 100;
-    /// This covers a two-phase commit, a pipeline that arrives in pieces, and the groups' own entries.
+    /// This covers a cross-group commit, a pipeline that arrives in pieces, and the groups' own entries.
     const ENTRIES_MAX: u64 = 20;
     for groups in [1, 2] {
         let cluster = Cluster::single_with(|config| config.groups = groups).await;
@@ -274,5 +274,24 @@ async fn full_node_renews_locks_but_grants_no_new_ones() {
     .await;
     assert_eq!(renewal, fence);
     assert_eq!(redis.call("LOCK.RELEASE {t}job a").await, ":1");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotent_command_may_span_groups() {
+    let cluster = Cluster::of_with(1, |config| config.groups = 3).await;
+    let address = cluster.servers[0].resp;
+    let (mut one, mut other) = (Redis::connect(address).await, Redis::connect(address).await);
+    for _ in 0..2 {
+        assert_eq!(one.call("CACHE.ONCE first MSET a 1 b 1 c 1").await, "+OK");
+        one.call("INCR b").await;
+    }
+    assert_eq!(one.call("INCR b").await, ":4", "the retry wrote nothing");
+    assert!(one.call("CACHE.ONCE first MSET a 2 b 2 c 2").await.contains("different request"));
+    one.call("SADD {a}from 1 2").await;
+    let request = "CACHE.ONCE second SMOVE {a}from {b}to 1";
+    let (first, second) = tokio::join!(one.call(request), other.call(request));
+    assert_eq!([first, second], [":1", ":1"], "a second execution would find no member");
+    assert_eq!(one.call("SCARD {b}to").await, ":1");
     cluster.stop().await;
 }
