@@ -1,4 +1,4 @@
-//! Requests membership changes, leadership transfers, slot migrations and snapshots while other faults are
+//! Requests membership changes, leadership transfers, slot migrations, snapshots and backups while other faults are
 //! active. They may fail; only the history has to stay valid.
 
 use std::net::SocketAddr;
@@ -93,6 +93,7 @@ impl Job {
                 let body = json!({ "first": one.min(other), "last": one.max(other), "to": self.group });
                 Some((Method::POST, format!("/v1/cluster/slots?wait={CHANGE_WAIT}"), body))
             }
+            Kind::Backup => Some((Method::POST, "/v1/backup".to_owned(), json!({}))),
             _ => Some((Method::POST, format!("{group}/snapshot"), Value::Null)),
         }
     }

@@ -68,7 +68,7 @@ impl FailoverLog {
                 let impairment = Impairment { effect: Effect::Delay, from_ns, to_ns: self.now_ns() };
                 return self.impairments.push((None, impairment));
             }
-            Kind::Learner | Kind::Snapshot => return,
+            Kind::Learner | Kind::Snapshot | Kind::Backup => return,
             // Recorded by `degrade_links`.
             Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => return,
         };

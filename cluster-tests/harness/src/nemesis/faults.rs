@@ -47,7 +47,7 @@ impl Injector<'_> {
             Kind::SlowDisk | Kind::FullDisk => self.disk(planned.kind, random).await,
             Kind::FailingDisk => self.failing_disk(random).await,
             Kind::Wall => self.wall(random).await,
-            Kind::Voter | Kind::Learner | Kind::Leader | Kind::Snapshot | Kind::Slots => {
+            Kind::Voter | Kind::Learner | Kind::Leader | Kind::Snapshot | Kind::Slots | Kind::Backup => {
                 Ok(self.change(number, planned.kind, random).await)
             }
             Kind::Replace => self.leave(number, random).await,

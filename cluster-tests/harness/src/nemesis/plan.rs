@@ -84,6 +84,8 @@ pub enum Kind {
     Replace,
     /// Slots migrate to another group.
     Slots,
+    /// A backup is taken, which pauses cross-group transactions.
+    Backup,
 }
 
 impl Kind {
