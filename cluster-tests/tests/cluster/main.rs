@@ -4,6 +4,7 @@
 
 mod addresses;
 mod cli;
+mod commit_costs;
 mod crash;
 mod demo;
 mod divergence;

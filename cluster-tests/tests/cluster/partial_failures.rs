@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join, try_join_all};
-use quorate_harness::cluster::{Cluster, NetworkMode, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::netns::conditions::Links;
 use quorate_harness::netns::link::{Conditions, Cut};
 use quorate_harness::netns::partition::pairs;
 use quorate_harness::workload::Protocol;
-use quorate_harness::{admin, netns, short_or_full, wait};
+use quorate_harness::{admin, short_or_full, wait};
 use quorate_test_resp::Value;
 
-use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address};
+use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address, with_network};
 
 /// How long the cluster may take to adapt to a fault.
 const ADAPTED_WITHIN: Duration = Duration::from_secs(10);
@@ -167,20 +167,6 @@ async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> 
         Ok(())
     })
     .await
-}
-
-/// Runs a test with three groups, and with each node in its own network namespace.
-async fn with_network(
-    nodes: u64,
-    options: Options,
-    test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    if let Err(why) = netns::available() {
-        // Bypass the test harness's output capture so that the skip is visible.
-        return Ok(writeln!(stderr(), "LEFT OUT: a test of partial failures: {why}")?);
-    }
-    let network = NetworkMode::Namespaces { seed: rand::random() };
-    with_cluster(nodes, Options { groups: Some(3), network, runs_alone: true, ..options }, test).await
 }
 
 fn links_of(node: u64) -> Links {

@@ -1,5 +1,6 @@
 //! Shared test helpers.
 
+use std::io::{Write, stderr};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use hyper::Method;
 use quorate_base::slot::slot_of;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_harness::client::Client;
-use quorate_harness::cluster::Cluster;
+use quorate_harness::cluster::{Cluster, NetworkMode, Options, with_cluster};
 use quorate_harness::process::run;
 use quorate_harness::workload::{Mix, Protocol, Workload};
-use quorate_harness::{admin, binary, wait};
+use quorate_harness::{admin, binary, netns, wait};
 use quorate_test_resp::{Connection, Value};
 
 /// Maximum time until writes resume after a node dies: an election, on a machine shared with all clients.
@@ -115,4 +116,18 @@ pub(crate) async fn redis(node: SocketAddr, commands: &[&str]) -> anyhow::Result
 /// Returns whether a node's readiness check passes.
 pub(crate) async fn is_ready(node: SocketAddr) -> anyhow::Result<bool> {
     Ok(admin::call(node, Method::GET, "/readyz", serde_json::Value::Null).await?.status.is_success())
+}
+
+/// Runs a test with three groups, and with each node in its own network namespace.
+pub(crate) async fn with_network(
+    nodes: u64,
+    options: Options,
+    test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    if let Err(why) = netns::available() {
+        // Bypass the test harness's output capture so that the skip is visible.
+        return Ok(writeln!(stderr(), "LEFT OUT: a test of partial failures: {why}")?);
+    }
+    let network = NetworkMode::Namespaces { seed: rand::random() };
+    with_cluster(nodes, Options { groups: Some(3), network, runs_alone: true, ..options }, test).await
 }
