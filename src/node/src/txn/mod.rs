@@ -153,7 +153,7 @@ impl Coordinator {
             let attempt = if shares.len() == 1 && prepare_by.is_none() {
                 self.commit_in_group(group, share, latch, deadline).await
             } else {
-                // The abort of an earlier attempt may still be under way, and must not affect this one.
+                // The abort of an earlier attempt may still be in flight, and must not affect this one.
                 let id = last_id.filter(|_| mutant!(ReuseTxnId)).unwrap_or_else(|| TxnId(random::bits128()));
                 last_id = Some(id);
                 let mut prepares =

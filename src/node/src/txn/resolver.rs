@@ -165,7 +165,7 @@ impl Resolver {
                 OverdueTxn::Committed(id, groups) => (id, true, groups),
                 OverdueTxn::AbandonedCopy(id) => (id, false, Vec::new()),
             };
-            // Each participant finds out about an abort by itself, so that none waits for one that is down.
+            // Each participant queries an abort separately, so that none waits for one that is down.
             groups.retain(|other| commits && *other != group);
             groups.push(group);
             Some(DecidedTxn { id, commits, groups })
