@@ -159,7 +159,7 @@ pub struct Plan {
     pub txn_clients: u64,
     /// The percentage of those clients' requests that are pipelines.
     pub pipeline_percent: u32,
-    /// Whether some transactions are delegated, backups are taken meanwhile, and busy keys are checked for starvation.
+    /// Whether commits have their entries counted, are sometimes delegated, run beside backups, and are checked for starvation.
     pub checks_commits: bool,
     /// The size of the chunks in which nodes send large values, in bytes.
     pub chunk_bytes: usize,

@@ -16,7 +16,7 @@ use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
-use crate::transactions::check_transfers;
+use crate::transactions::{check_entry_count, check_transfers};
 use crate::{liveness, majority_liveness, panics, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
@@ -45,6 +45,7 @@ impl Run {
     /// Runs all phases. Returns the coverage of the failover check, or the first violation.
     pub(crate) fn run_all_phases(&mut self) -> Result<Coverage, Violation> {
         self.bootstrap()?;
+        check_entry_count(self)?;
         replication_modes::configure(self)?;
         let until_ns = self.cluster.now_ns + self.cluster.plan.fault_phase_ns;
         while self.cluster.now_ns < until_ns {

@@ -1,4 +1,6 @@
-//! What a cross-group commit costs, in round trips and log entries, and that contention only makes it wait.
+//! The round trips of a cross-group commit, and that contention only makes it wait.
+//!
+//! The simulator counts its log entries, because they depend on how soon the next request arrives.
 
 use std::io::{Write, stderr};
 use std::net::SocketAddr;
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use futures_util::future::try_join_all;
 use quorate_harness::admin;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Options, with_cluster};
 use quorate_harness::netns::link::Conditions;
 use quorate_harness::netns::partition::pairs;
 use quorate_harness::workload::Protocol;
@@ -62,35 +64,6 @@ async fn commit_takes_two_round_trips_and_a_script_four() -> anyhow::Result<()> 
         }
         Ok(())
     })
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commit_under_steady_load_takes_at_most_one_entry_more_than_its_groups() -> anyhow::Result<()> {
-    const COMMITS_PER_CLIENT: u64 = 200;
-    with_cluster(
-        3,
-        Options { groups: Some(GROUPS as u32), runs_alone: true, ..Options::default() },
-        async |cluster| {
-            // With one client at each node, no two requests share a transaction.
-            let nodes = cluster.endpoints_for(Protocol::Resp);
-            let before = log_entries(cluster).await?;
-            let clients = nodes.iter().map(async |&(node, address)| {
-                let [a, b, c] = TAGS.map(|tag| format!("{tag}{node}"));
-                let mut connection = Connection::connect(address).await?;
-                for _ in 0..COMMITS_PER_CLIENT {
-                    execute(&mut connection, &vec![vec!["MSET", &a, "1", &b, "1", &c, "1"]]).await?;
-                }
-                anyhow::Ok(())
-            });
-            try_join_all(clients).await?;
-            let (entries, commits) =
-                (log_entries(cluster).await? - before, COMMITS_PER_CLIENT * nodes.len() as u64);
-            writeln!(stderr(), "{entries} log entries for {commits} commits over {GROUPS} groups")?;
-            ensure!(entries <= (GROUPS + 1) * commits, "{entries} entries for {commits} commits");
-            Ok(())
-        },
-    )
     .await
 }
 
@@ -158,14 +131,4 @@ async fn execute(connection: &mut Connection, request: &Request<'_>) -> anyhow::
         ensure!(!matches!(reply, Value::Error(_)), "{command:?}: {reply}");
     }
     Ok(())
-}
-
-/// Returns the number of entries that all data groups have committed.
-async fn log_entries(cluster: &Cluster) -> anyhow::Result<u64> {
-    let mut entries = 0;
-    for group in 1..=GROUPS {
-        let leader = cluster.http(admin::leader(cluster, group).await?)?;
-        entries += admin::replica(leader, group).await?.committed.unwrap_or(0);
-    }
-    Ok(entries)
 }

@@ -6,6 +6,7 @@
 mod backups;
 mod client;
 mod contention;
+mod entry_count;
 mod final_checks;
 mod large_values;
 mod list_keys;
@@ -20,6 +21,7 @@ use quorate_checker::transactions::{MicroOp, Transaction};
 use self::backups::Backups;
 use self::client::{TxnClient, TxnRequest};
 pub(crate) use self::contention::check_contention;
+pub(crate) use self::entry_count::check_entry_count;
 pub(crate) use self::final_checks::{check_transfers, check_unlocked, read_large_lists};
 pub(crate) use self::list_keys::ListNames;
 use self::request::TxnResponse;
