@@ -266,13 +266,22 @@ async fn removed_data_directory_stops_acknowledgements() {
     std::fs::rename(cluster.dir(victim), cluster.dir(victim).with_extension("gone")).unwrap();
     let why = cluster.at(victim).storage().failed().await;
     assert!(why.contains("was removed or unmounted"), "{why}");
-    let refused = write(cluster.at(victim), set("key", "new")).await.unwrap_err();
-    assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotReady, Some(Outcome::NotApplied)));
+    // The node refuses the write as long as it leads. Once it has handed the group over, it may forward the write.
+    let expected = match write(cluster.at(victim), set("key", "new")).await {
+        Ok(_) => {
+            assert!(!cluster.at(victim).storage().leads(group));
+            "new"
+        }
+        Err(refused) => {
+            assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotReady, Some(Outcome::NotApplied)));
+            "old"
+        }
+    };
     until("it leads nothing any more", || cluster.at(victim).control.storage.replicas.all().is_empty()).await;
     let successor = cluster.leader(group).await;
     assert_eq!(
         read(cluster.at(successor), "key", Consistency::Linearizable).await.unwrap(),
-        Some("old".into())
+        Some(expected.into())
     );
 }
 
