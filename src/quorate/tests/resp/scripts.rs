@@ -328,3 +328,36 @@ async fn scripts_change_large_collections_that_have_no_replica_on_their_node() {
     }
     cluster.stop().await;
 }
+
+/// Regression test for nemesis round 5235130360069173865: a script read the write intent of a transaction that had yet to
+/// prepare in another group, and each group confirmed the script's reads at a different time.
+#[tokio::test(flavor = "multi_thread")]
+async fn script_that_writes_nothing_sees_no_part_of_a_transaction() {
+    /// Long enough for a request to get as far as it can. The assertion holds for any timing.
+    const WHILE: Duration = Duration::from_millis(200);
+    let cluster = Cluster::of_with(1, |config| config.groups = 3).await;
+    let (node, address) = (&cluster.servers[0].node, cluster.servers[0].resp);
+    let (mut writer, mut reader) = (Redis::connect(address).await, Redis::connect(address).await);
+    writer.call("MSET a old c old").await;
+    // The transaction prepares in ascending order, so it waits with a write intent in the other group.
+    let keys = ["a", "c"].map(|name| Key::new(0, name.as_bytes()).unwrap());
+    let last = keys.into_iter().max_by_key(|key| node.group_of(key).unwrap()).unwrap();
+    let latches = node.latch(&[last], tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();
+    let is_torn = "return redis.call('GET', KEYS[1]) ~= redis.call('GET', KEYS[2]) and 1 or 0";
+    let write = async {
+        for command in ["MULTI", "SET a new", "SET c new", "EXEC"] {
+            writer.call(command).await;
+        }
+    };
+    let read = async {
+        tokio::time::sleep(WHILE).await;
+        eval(&mut reader, is_torn, &["a", "c"], &[]).await
+    };
+    let release = async {
+        tokio::time::sleep(2 * WHILE).await;
+        drop(latches);
+    };
+    let ((), torn, ()) = tokio::join!(write, read, release);
+    assert_eq!(torn, ":0");
+    cluster.stop().await;
+}

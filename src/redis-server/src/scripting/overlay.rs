@@ -581,6 +581,31 @@ impl Overlay {
         loaded.map_err(|failed| self.fail(failed))
     }
 
+    /// Returns whether all conditions were true at one time, without locking their keys.
+    ///
+    /// The groups are asked at different times, which suffices only for conditions that were true before. That of a write
+    /// intent becomes true later, so one group could confirm it after another has confirmed the state before its commit.
+    fn validate(
+        &self,
+        watched: &[(Key, Condition)],
+        deadline: Instant,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let node = &self.node;
+        let is_applied = |(key, condition): &(Key, Condition)| {
+            let replica = node.group_of(key).ok().and_then(|group| node.storage().replicas.get(group));
+            replica.is_some_and(|replica| replica.map().read().meets(key, *condition))
+        };
+        let may_have_intents = self.consistency == Consistency::Local
+            && node.spans_groups(watched.iter().map(|(key, _)| key))
+            && !watched.iter().all(is_applied);
+        async move {
+            if may_have_intents && !node.are_unchanged(watched, deadline).await? {
+                return Ok(false);
+            }
+            node.are_unchanged(watched, deadline).await
+        }
+    }
+
     /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
     /// hold. Returns `false` on a conflict. Staging large values extends the deadline, but the commit does not begin
     /// after `commit_by`.
@@ -609,11 +634,7 @@ impl Overlay {
         // A forwarded script that left no record may run again, so one that only publishes must commit too.
         let lock = self.expiry_lock.take();
         if commands.is_empty() && lock.is_none() && (delegation.is_none() || self.messages.is_empty()) {
-            return if watched.is_empty() {
-                Ok(true)
-            } else {
-                self.node.are_unchanged(&watched, deadline).await
-            };
+            return if watched.is_empty() { Ok(true) } else { self.validate(&watched, deadline).await };
         }
         if is_valid {
             // The commit needs a key by which it is routed.
