@@ -10,6 +10,7 @@ use quorate_state::command::Content;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use crate::config::online::SettingView;
 use crate::config::units::format_bytes;
 use crate::error::Error;
 use crate::health::{GroupHealth, HealthView, named};
@@ -164,22 +165,6 @@ pub struct SettingsView {
     pub settings: Vec<SettingView>,
     /// The nodes that did not respond.
     pub unreachable: Vec<NodeId>,
-}
-
-/// The value of a setting on some nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct SettingView {
-    /// The name of the setting.
-    pub name: String,
-    /// The value; `null` if the setting has none.
-    pub value: Option<String>,
-    /// `cluster`, `default`, or the flag, environment variable or file that gave the value.
-    pub source: String,
-    /// Whether the setting can be changed without a restart.
-    pub online: bool,
-    /// The nodes that have this value from this source.
-    pub nodes: Vec<NodeId>,
 }
 
 /// The progress of a transfer of data to a replica or a group.

@@ -14,7 +14,22 @@ use super::load::similar_setting;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::units::{format_bytes, format_duration, format_size};
 use super::validation::problems;
-use crate::api_types::SettingView;
+
+/// The value of a setting on some nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettingView {
+    /// The name of the setting.
+    pub name: String,
+    /// The value; `null` if the setting has none.
+    pub value: Option<String>,
+    /// `cluster`, `default`, or the flag, environment variable or file that gave the value.
+    pub source: String,
+    /// Whether the setting can be changed without a restart.
+    pub online: bool,
+    /// The nodes that have this value from this source.
+    pub nodes: Vec<NodeId>,
+}
 
 /// The values that are set for the cluster, by the names of their settings.
 pub type Overrides = BTreeMap<String, String>;
