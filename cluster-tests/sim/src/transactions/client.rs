@@ -28,7 +28,7 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 const BACK_OFF_NS: u64 = 50 * MS;
 /// Longest pause of a client with large values, ns. Their lists are never deleted, so they must grow slowly.
 const LARGE_VALUE_PAUSE_NS: u64 = 200 * MS;
-/// The longest time after which the sender of a delegated transaction asks for its outcome, in ms.
+/// The longest time after which the sender of a delegated transaction queries its outcome, in ms.
 const RECOVERY_DELAY_MS_MAX: u64 = 12;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;

@@ -142,7 +142,7 @@ pub(super) fn proposals(
 /// |---|---|
 /// | [`Reply::Recovered`] | The proposal was applied, with these replies |
 /// | `Reply::Decided(false)` | It was not applied, and from now on it never will be |
-/// | [`Rejection::Locked`] | It is in the same log entry as this command, or in a transaction that has not finished. Ask again |
+/// | [`Rejection::Locked`] | It is in the same log entry as this command, or in a transaction that has not finished. Query again |
 /// | [`Rejection::Missing`] | Its record has expired, so the outcome is unknown |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recover {

@@ -44,7 +44,7 @@ pub struct Prepare {
 }
 
 impl Prepare {
-    /// Creates a prepare without participants. No group asks for its outcome, so it is never too late.
+    /// Creates a prepare without participants. No group queries its outcome, so it is never too late.
     pub fn lock(id: TxnId, txn: Txn) -> Self {
         Self { id, participants: Vec::new(), start_ms: u64::MAX, is_pipeline: false, txn }
     }
@@ -87,7 +87,7 @@ impl CommandKind for Prepare {
         if !mutant!(AcceptLatePrepare) {
             map.txns.check_can_commit(self.id, self.start_ms, map.time_ms())?;
         }
-        // A share may have no keys. A group without slots may be about to be removed, and could then not be asked.
+        // A share may have no keys. A group without slots may be about to be removed, and could then not be queried.
         if map.owned().1.is_empty() {
             return Err(Rejection::NotOwner);
         }

@@ -583,7 +583,7 @@ impl Overlay {
 
     /// Returns whether all conditions were true at one time, without locking their keys.
     ///
-    /// The groups are asked at different times, which suffices only for conditions that were true before. That of a write
+    /// The groups are queried at different times, which suffices only for conditions that were true before. That of a write
     /// intent becomes true later, so one group could confirm it after another has confirmed the state before its commit.
     fn validate(
         &self,
