@@ -7,6 +7,7 @@ pub mod load;
 pub mod node_defaults;
 pub mod online;
 pub mod read_consistency;
+mod secret;
 pub mod settings;
 pub(crate) mod spelling;
 mod tls;
@@ -18,6 +19,7 @@ use std::path::PathBuf;
 
 use quorate_base::NodeId;
 pub use read_consistency::{Consistency, ParseConsistencyError};
+pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use tls::TlsFiles;
 
@@ -91,6 +93,20 @@ pub struct Config {
     pub auth: bool,
     /// File of the root token, which allows everything. It is the same on every node.
     pub root_token_file: Option<PathBuf>,
+    /// The password with which a new cluster's `default` user is seeded.
+    #[serde(skip)]
+    pub requirepass: Option<Secret>,
+    /// A Redis ACL file, whose users seed a new cluster.
+    pub acl_file: Option<PathBuf>,
+    /// The users that seed a new cluster, as the text of an ACL file.
+    #[serde(skip)]
+    pub acl_users: Option<Secret>,
+    /// Whether a new user may use all channels, rather than none.
+    pub acl_pubsub_default: bool,
+    /// The number of entries that `ACL LOG` keeps.
+    pub acllog_max_len: usize,
+    /// Whether Redis clients of other machines are refused while the `default` user needs no password.
+    pub protected_mode: bool,
     /// Whether `/metrics` needs no token although `auth` is on.
     pub metrics_open: bool,
     /// Host names that HTTP clients may use for this node besides its own, in lower case. `*.example` stands
@@ -174,6 +190,12 @@ impl Default for Config {
             allow_insecure: false,
             auth: false,
             root_token_file: None,
+            requirepass: None,
+            acl_file: None,
+            acl_users: None,
+            acl_pubsub_default: false,
+            acllog_max_len: 128,
+            protected_mode: false,
             metrics_open: false,
             allowed_hosts: Vec::new(),
             slow_log: 100,

@@ -39,12 +39,18 @@ impl Setting {
         (self.name == "memory-max").then_some("maxmemory")
     }
 
+    /// Returns whether the value contains passwords, so that it must not be shown.
+    pub fn is_secret(&self) -> bool {
+        [security::REQUIREPASS.name, security::ACL_USERS.name].contains(&self.name)
+    }
+
     /// Parses `text` and stores the value in `settings`.
     ///
     /// # Errors
     /// A message for the user if the text is invalid.
     pub fn apply(&self, settings: &mut Settings, text: &str) -> Result<(), String> {
-        (self.apply)(settings, text.trim())
+        // A password may begin or end with a space.
+        (self.apply)(settings, if self.is_secret() { text } else { text.trim() })
     }
 }
 
@@ -177,6 +183,12 @@ pub const SETTINGS: &[Setting] = &[
     security::ALLOW_INSECURE,
     security::AUTH,
     security::ROOT_TOKEN_FILE,
+    security::REQUIREPASS,
+    security::ACL_FILE,
+    security::ACL_USERS,
+    security::ACL_PUBSUB_DEFAULT,
+    security::ACLLOG_MAX_LEN,
+    security::PROTECTED_MODE,
     security::METRICS_OPEN,
     security::ALLOWED_HOSTS,
     Setting {

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use super::Setting;
-use super::parsers::{assign, host_names, text, yes_no};
+use super::parsers::{assign, host_names, number, text, yes_no};
+use crate::config::Secret;
 
 const fn file(
     name: &'static str,
@@ -15,6 +16,18 @@ const fn file(
 
 fn path(given: &str) -> Result<Option<PathBuf>, String> {
     text(given).map(|text| Some(text.into()))
+}
+
+fn secret(given: &str) -> Result<Option<Secret>, String> {
+    Ok((!given.is_empty()).then(|| Secret::new(given)))
+}
+
+fn all_channels(text: &str) -> Result<bool, String> {
+    match text {
+        "resetchannels" => Ok(false),
+        "allchannels" => Ok(true),
+        _ => Err(format!("`{text}` is neither resetchannels nor allchannels")),
+    }
 }
 
 fn off_required(text: &str) -> Result<bool, String> {
@@ -76,6 +89,45 @@ pub(super) const ROOT_TOKEN_FILE: Setting = Setting {
     help: "File containing the root token, which has all permissions and creates other tokens; the same on \
          every node",
     apply: |s, t| assign(&mut s.node.root_token_file, path(t)),
+};
+pub(super) const REQUIREPASS: Setting = Setting {
+    name: "requirepass",
+    value: "PASSWORD",
+    default: None,
+    help: "Password of the user `default` in a new cluster; it does not allow cluster administration",
+    apply: |s, t| assign(&mut s.node.requirepass, secret(t)),
+};
+pub(super) const ACL_FILE: Setting =
+    file("acl-file", "Redis ACL file with the users of a new cluster; ACL LOAD reads it again", |s, t| {
+        assign(&mut s.node.acl_file, path(t))
+    });
+pub(super) const ACL_USERS: Setting = Setting {
+    name: "acl-users",
+    value: "TEXT",
+    default: None,
+    help: "Users of a new cluster, as in a Redis ACL file: one line `user NAME RULE…` for each",
+    apply: |s, t| assign(&mut s.node.acl_users, secret(t)),
+};
+pub(super) const ACL_PUBSUB_DEFAULT: Setting = Setting {
+    name: "acl-pubsub-default",
+    value: "resetchannels|allchannels",
+    default: Some("resetchannels"),
+    help: "Channels of a user that is created or reset through this node",
+    apply: |s, t| assign(&mut s.node.acl_pubsub_default, all_channels(t)),
+};
+pub(super) const ACLLOG_MAX_LEN: Setting = Setting {
+    name: "acllog-max-len",
+    value: "N",
+    default: Some("128"),
+    help: "Number of denied commands and failed logins that ACL LOG keeps on this node",
+    apply: |s, t| assign(&mut s.node.acllog_max_len, number(t)),
+};
+pub(super) const PROTECTED_MODE: Setting = Setting {
+    name: "protected-mode",
+    value: "yes|no",
+    default: Some("no"),
+    help: "Refuse Redis clients of other machines while the user `default` needs no password",
+    apply: |s, t| assign(&mut s.node.protected_mode, yes_no(t)),
 };
 pub(super) const METRICS_OPEN: Setting = Setting {
     name: "metrics-open",
