@@ -41,7 +41,7 @@ def check_token_management(fixture):
     user.fill("Permissions", "everything")
     user.click("Create")
     user.wait_for_text("Nothing was changed.")
-    user.fill("Permissions", "read on default prefix user:\nmetrics\n")
+    user.fill("Permissions", "%R~user:* +@all -@admin db=default\nmetrics\n")
     user.click("Create")
     secret = user.read_value("Secret")
     user.click("Close")

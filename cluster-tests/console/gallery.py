@@ -34,7 +34,7 @@ def populate(node, backups):
     redis("ZADD", "scores:weekly", 12, "ann", 9, "bob")
     redis("XADD", "orders:log", "*", "item", "book")
     redis("EVAL", "for i = 1, 1000000 do end return 1", 1, "report:2026")
-    node.request("POST", "/v1/tokens", {"name": "checkout", "allow": ["read,write on default prefix user:", "read on sessions"],
+    node.request("POST", "/v1/tokens", {"name": "checkout", "allow": ["~user:* +@all -@admin db=default", "(%R~* +@read db=sessions)"],
                                         "expires_in_ms": 86_400_000, "operations_per_second": 5000})
     node.request("POST", "/v1/tokens", {"name": "prometheus", "allow": ["metrics"]})
     node.request("PUT", "/v1/backup/schedule", {"location": backups, "every_ms": 3_600_000, "keep_ms": 604_800_000})

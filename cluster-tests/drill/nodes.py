@@ -91,7 +91,7 @@ class Cluster:
             node.start()
         self.await_ready()
         self.tokens = {name: self._make_token(name, *rules) for name, rules in (
-            ("app", ["read,write on default"]), ("prometheus", ["metrics"]), ("ops", ["admin", "read,write on *"]))}
+            ("app", ["~* +@all -@admin db=default"]), ("prometheus", ["metrics"]), ("ops", ["admin", "~* +@all -@admin"]))}
         self.token = self.tokens["ops"]
 
     def _make_secrets(self):

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use hyper::header::HeaderValue;
-use quorate_net::auth::Secret;
-use quorate_net::limits::TOKEN_BYTES_MAX;
+use quorate_auth::limits::TOKEN_BYTES_MAX;
+use quorate_common::config::Secret;
 
 use crate::error::Failure;
 

@@ -91,7 +91,7 @@ const EXAMPLES: &[Example] = &[
     ("Show the five slowest of them", "quorate slowlog --slowest --limit 5"),
     ("Show a node's log filter", "quorate log level"),
     ("Enable debug logging on node 2", "quorate log level debug --node 2"),
-    ("Create a token for an application", "quorate token create --name web --allow 'read,write on sessions'"),
+    ("Create a token for an application", "quorate token create --name web --allow '~* &* +@all -@admin db=sessions'"),
     ("Create an admin token that expires", "quorate token create --name ops --allow admin --expires-in 30d"),
     ("List the tokens", "quorate token list"),
     ("Revoke a token", "quorate token delete web"),

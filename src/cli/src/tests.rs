@@ -39,7 +39,7 @@ fn every_documented_command_parses() {
         "quorate group transfer 1 2",
         "quorate group snapshot 1",
         "quorate rebalance --replication-factor 1 --yes",
-        "quorate token create --name app --user web --allow admin --allow read --expires-in 30d",
+        "quorate token create --name app --allow admin --allow -@all --expires-in 30d",
         "quorate token list --token-file f",
         "quorate token delete app --yes",
         "quorate log level",

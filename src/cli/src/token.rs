@@ -19,15 +19,12 @@ const TOKENS: &str = "/v1/tokens";
 pub(crate) enum TokenCommand {
     /// Create a token and print it; it is never shown again
     Create {
-        /// Unique name of the token
+        /// Name of the token's user, which must not exist yet
         #[arg(long)]
         name: String,
-        /// Username in the Redis protocol [default: the token's name]
-        #[arg(long)]
-        user: Option<String>,
-        /// Permission rule, such as `read,write on default prefix user:`, `read on *`, `replicate on default`,
-        /// `publish,subscribe on channels news.*`, `admin` or `metrics`; repeatable
-        #[arg(long, value_name = "RULE", required = true)]
+        /// Redis ACL rules, such as `~user:* &* +@all -@admin db=default`, or the rights `admin`, `metrics` and
+        /// `replicate`; repeatable
+        #[arg(long, value_name = "RULES", required = true, allow_hyphen_values = true)]
         allow: Vec<String>,
         /// Time until the token expires, such as 12h or 30d [default: never]
         #[arg(long, value_name = "TIME", value_parser = units::duration)]
@@ -36,9 +33,9 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         operations_per_second: Option<u64>,
     },
-    /// List the tokens, without their secrets
+    /// List the tokens and the other users, without their passwords
     List,
-    /// Delete a token, which revokes its access
+    /// Delete a token or another user, which revokes its access
     Delete {
         /// Id or name of the token
         token: String,
@@ -50,11 +47,10 @@ pub(crate) enum TokenCommand {
 
 pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<(), Failure> {
     match command {
-        TokenCommand::Create { name, user, allow, expires_in, operations_per_second } => {
+        TokenCommand::Create { name, allow, expires_in, operations_per_second } => {
             let expires_in_ms = expires_in.map(|time| time.as_millis() as u64);
             let body = serde_json::json!({
                 "name": name,
-                "user": user,
                 "allow": allow,
                 "expires_in_ms": expires_in_ms,
                 "operations_per_second": operations_per_second,
@@ -101,7 +97,7 @@ async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<
             .suggest_command("token list")
         })?;
     if must_confirm {
-        confirm(&format!("Token {} ({}, user {}) will be revoked.", found.id, found.name, found.user))?;
+        confirm(&format!("Token {} ({}) will be revoked.", found.id, found.name))?;
     }
     let path = format!("{TOKENS}/{}", utf8_percent_encode(&found.id, NON_ALPHANUMERIC));
     let response = session.client.call(CliRequest::new(Method::DELETE, path, Subject::Cluster)).await?;
@@ -110,12 +106,12 @@ async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<
 
 /// Returns a table with a line for each rule. Cells that would repeat the line above are left empty.
 fn table(tokens: &[TokenView], now_ms: u64) -> String {
-    let mut table = Table::new(&["ID", "NAME", "USER", "EXPIRES", "ALLOW"]);
+    let mut table = Table::new(&["ID", "NAME", "EXPIRES", "ALLOW"]);
     for token in tokens {
         let expires = token
             .expires_ms
             .map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
-        let first = [token.id.clone(), token.name.clone(), token.user.clone(), expires];
+        let first = [token.id.clone(), token.name.clone(), expires];
         for (index, rule) in token.allow.iter().enumerate() {
             let same = || " ".to_owned();
             let cells = first.iter().map(|cell| if index == 0 { cell.clone() } else { same() });
@@ -138,17 +134,16 @@ mod tests {
 
     #[test]
     fn table_has_one_line_per_rule() {
-        let allow = vec!["read on default".into(), "metrics".into()];
+        let allow = vec!["~* +@all".into(), "metrics".into()];
         let token = TokenView {
             id: "1f".into(),
             name: "app".into(),
-            user: "web".into(),
             allow,
             created_ms: 0,
             expires_ms: None,
             operations_per_second: None,
         };
-        let expected = "ID  NAME  USER  EXPIRES  ALLOW\n1f  app   web   never    read on default\n                         metrics\n";
+        let expected = "ID  NAME  EXPIRES  ALLOW\n1f  app   never    ~* +@all\n                   metrics\n";
         assert_eq!(table(&[token], 0), expected);
     }
 

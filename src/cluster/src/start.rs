@@ -16,8 +16,8 @@ use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_node::Node;
+use quorate_node::UserSettings;
 use quorate_node::limits::log_memory_max;
-use quorate_node::meta_group::tokens::authenticator;
 use quorate_node::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
 use quorate_node::watch::keyspace_events::publish_keyspace_events;
 use quorate_snapshots::SnapshotStore;
@@ -106,10 +106,10 @@ impl ClusterNode {
                 .resp_cluster
                 .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
-        let authenticator = authenticator(&config)?;
+        let user_settings = UserSettings::load(&config)?;
         let stored_identity = identity.identity.clone();
         let storage = Storage::new(Arc::new(config), deps, identity, disk);
-        let control = ControlPlane::new(Node::new(storage, security, authenticator, client_memory), me);
+        let control = ControlPlane::new(Node::new(storage, security, user_settings, client_memory), me);
         let status = control.status.clone();
         control.node.register_metrics(move || status.metrics());
         control.bootstrap.clone().recover(stored_identity, progress).await?;
@@ -134,11 +134,11 @@ impl ControlPlane {
         self.spawn("replica repair", storage.clone().repair_groups());
         self.spawn("transaction recovery", self.requests.resolver.clone().resolve_txns());
         self.spawn("watch notifications", self.node.watches().clone().dispatch_changes());
-        let tokens = self.node.tokens().clone();
-        let learn_tokens = move |found| tokens.learn_tokens(found);
+        let users = self.node.users().clone();
+        let learn_users = move |found| users.learn_users(found);
         let settings = self.settings.clone();
         let follow =
-            self.metadata.clone().follow(learn_tokens, move |metadata| settings.apply(&metadata.config));
+            self.metadata.clone().follow(learn_users, move |metadata| settings.apply(&metadata.config));
         self.spawn("cluster metadata", follow);
         self.spawn("replica reconciliation", self.reconciler.clone().run());
         self.spawn("rebalancing", self.rebalancer.clone().run());
@@ -165,9 +165,7 @@ impl ControlPlane {
             self.sentinel.clone().publish_switches(self.node.resp_bridge().clone()),
         );
         self.spawn("cluster join", self.bootstrap.clone().bootstrap_or_join());
-        if self.node.authenticator().is_enabled() {
-            self.spawn("token refresh", self.node.tokens().clone().confirm_tokens());
-        }
+        self.spawn("user registry", self.node.users().clone().confirm_users());
     }
 
     /// Starts a task that is essential to the node, and is aborted when the node stops.

@@ -94,6 +94,7 @@ fn text(error: &Error) -> String {
         ErrorKind::QueueFull => format!("BUSY {detail}; try again"),
         ErrorKind::RateLimited => format!("THROTTLED {detail}"),
         ErrorKind::TooStale => format!("MASTERDOWN {detail}"),
+        ErrorKind::Forbidden => format!("NOPERM {detail}"),
         _ => format!("ERR {detail}"),
     }
 }

@@ -16,6 +16,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod command_info;
 pub mod commands;
 pub mod errors;
 pub mod limits;

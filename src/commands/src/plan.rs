@@ -31,7 +31,7 @@ pub struct Context {
     pub wall_ms: u64,
     /// A random seed, new for each command.
     pub seed: u64,
-    /// The number of the connection's token, which scopes its idempotency keys. It is 0 without authentication.
+    /// The id of the connection's user, which scopes its idempotency keys. That of `default` is 0.
     pub caller: u64,
 }
 

@@ -705,17 +705,15 @@ pub struct ReadyCheck {
     pub detail: String,
 }
 
-/// A token, without its secret.
+/// A token or another user, without its passwords.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenView {
     /// The token id, which is not secret.
     pub id: String,
-    /// The token name.
+    /// The name of the token's user.
     pub name: String,
-    /// The token's username in the Redis protocol.
-    pub user: String,
-    /// The token's permission rules.
+    /// The ACL rules of each selector, and then each right.
     pub allow: Vec<String>,
     /// When the token was created, as Unix time in ms.
     pub created_ms: u64,

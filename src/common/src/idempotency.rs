@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 /// Identifies a request across retries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKey {
-    /// The number of the caller's token, which scopes the idempotency key. It is 0 without authentication.
+    /// The id of the caller's user, which scopes the idempotency key. That of `default` is 0.
     pub caller: u64,
     /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,

@@ -9,7 +9,7 @@ import * as format from './format.js';
 import { pollWhileShown } from './report.js';
 import { table, textView } from './table.js';
 
-const RULES_HINT = 'One rule per line, such as “read,write on default prefix user:”, “metrics” or “admin”.';
+const RULES_HINT = 'Redis ACL rules, such as “~user:* &* +@all -@admin db=default”, and the rights “metrics” or “admin”.';
 
 function expiry({ expires_ms: atMs }) {
   if (!atMs) return 'never';
@@ -23,10 +23,9 @@ function revokeCell(token) {
 
 const COLUMNS = [
   { title: 'Name', header: true, text: ({ name }) => name },
-  { title: 'Redis user', text: ({ user }) => user },
   { title: 'Permissions', wrap: true, make: () => textView(({ allow }) => allow.join('\n'), { class: 'code lines' }) },
   { title: 'Rate limit', number: true, text: ({ operations_per_second: rate }) => (rate ? `${format.count(rate)}/s` : '–') },
-  { title: 'Created', text: (token) => format.moment(token.created_ms) },
+  { title: 'Created', text: (token) => (token.created_ms ? format.moment(token.created_ms) : '–') },
   { title: 'Expires', text: expiry },
   { title: 'Actions', make: revokeCell },
 ];
@@ -40,10 +39,10 @@ function confirmRevoke({ id, name }) {
   });
 }
 
-function showSecret({ name, user, token }) {
+function showSecret({ name, token }) {
   const secret = el('input', { type: 'text', readonly: true, class: 'code', value: token });
   const close = el('button', { type: 'button', class: 'primary', onclick: () => dialog.close() }, 'Close');
-  const hint = `Copy it now: it is not shown again. Redis clients authenticate with it as the user ${user}.`;
+  const hint = `Copy it now: it is not shown again. Redis clients authenticate with it as the user ${name}.`;
   const dialog = open(`Token ${name} created`, [field('Secret', secret, hint), buttons(close)]);
   secret.focus();
   secret.select();
@@ -80,7 +79,7 @@ export function startTokens() {
   const list = table({ caption: 'Tokens', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'No tokens were created.' });
   const { errorBox, reload } = pollWhileShown('tokens', async () => list.update((await get('/v1/tokens?timeout=6s')).tokens));
   byId('view-tokens').append(
-    el('p', { class: 'hint' }, 'Credentials for HTTP and Redis clients. Nodes check them only if authentication is enabled.'),
+    el('p', { class: 'hint' }, 'Credentials for HTTP and Redis clients. The list includes the users of ACL SETUSER.'),
     errorBox, list.node, buttons(el('button', { type: 'button', onclick: create }, 'New token…')));
   return reload;
 }

@@ -2,10 +2,10 @@
 //! (draft-ietf-httpapi-idempotency-key-header).
 
 use axum::http::{HeaderMap, HeaderName};
+use quorate_auth::Caller;
 use quorate_base::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use quorate_common::error::Result;
 use quorate_common::idempotency::IdempotencyKey;
-use quorate_net::auth::Caller;
 
 use crate::problem::bad_request;
 
@@ -22,7 +22,7 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
         )));
     }
     Ok((!name.is_empty()).then(|| IdempotencyKey {
-        caller: caller.number(),
+        caller: caller.id(),
         name: name.to_vec(),
         arguments: None,
     }))

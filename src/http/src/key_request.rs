@@ -3,12 +3,12 @@
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::idempotency::IdempotencyKey;
-use quorate_net::auth::{Caller, Verb};
 use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, lock_key};
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
@@ -52,10 +52,15 @@ impl KeyRequest {
         let deadline = query.deadline()?;
         let data_path = key_path::parse_request(parts)?;
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
-        let caller = auth::caller(node, &parts.extensions)?;
-        caller.check_key(auth::verb(&parts.method), &target.key)?;
+        let caller = auth::caller(&parts.extensions)?;
+        if auth::is_read(&parts.method) {
+            caller.check_key("get", KeyAccess::READ, &target.key)?;
+        } else if !caller.any_selector(|selector| selector.allows_stored_key(KeyAccess::WRITE, &target.key)) {
+            // The command depends on the body, and is checked later.
+            return Err(Denied::Forbidden("this user may not write this key".into()).into());
+        }
         let fence = fence(&parts.headers, target.key.namespace())?;
-        fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
+        fence.iter().try_for_each(|fence| caller.check_key("get", KeyAccess::READ, &fence.lock))?;
         let (fill, idempotency_key) = (
             fill_lease::parse_fill_token(&parts.headers)?,
             idempotency::parse_idempotency_key(&parts.headers, &caller)?,
@@ -156,7 +161,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
         Some((fill, wait)) => {
             // A fill lease blocks other readers, so it requires write permission.
-            request.caller.check_key(Verb::Write, &request.target.key)?;
+            request.caller.check_key("cache.get", KeyAccess::BOTH, &request.target.key)?;
             app.node.fill_leases().read_or_fill(read, fill, request.deadline + wait).await?
         }
     };

@@ -82,12 +82,7 @@ impl AppState {
 
 /// Builds the API router. Keys come from the undecoded path.
 fn router(app: AppState) -> Router {
-    let routes = routes();
-    let guarded = match app.node.authenticator().is_enabled() {
-        true => routes.layer(from_fn_with_state(app.clone(), middleware::auth::middleware)),
-        false => routes,
-    };
-    guarded.with_state(app)
+    routes().layer(from_fn_with_state(app.clone(), middleware::auth::middleware)).with_state(app)
 }
 
 fn routes() -> Router<AppState> {

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ use tokio::time::timeout;
 use crate::limits::{HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
-use crate::middleware::auth::RemoteAddr;
+use crate::middleware::auth::Remote;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
@@ -70,12 +70,6 @@ impl ServedRoutes {
     /// that connection.
     pub fn build(&self) {
         self.current();
-    }
-
-    /// Returns whether authentication is enabled, or may be once the node has started. Only then is the client's
-    /// address needed.
-    fn may_need_auth(&self) -> bool {
-        self.starting.node().is_none_or(|node| node.authenticator().is_enabled())
     }
 
     fn current(&self) -> &InstrumentedRouter {
@@ -185,15 +179,9 @@ async fn serve_connection(
     mut stopping: watch::Receiver<bool>,
 ) {
     let stream = ChargedStream::new(stream, &account);
-    let remote = addr.filter(|_| routes.may_need_auth());
     let service = service_fn(move |mut request: Request<Incoming>| {
-        match remote.filter(|_| routes.may_need_auth()) {
-            Some(remote) => {
-                request.extensions_mut().insert(RemoteAddr(remote.ip()));
-                request.extensions_mut().insert(ticket.clone());
-            }
-            None => ticket.trust(),
-        }
+        let ip = addr.map_or(Ipv4Addr::UNSPECIFIED.into(), |addr| addr.ip());
+        request.extensions_mut().insert(Remote { ip, ticket: ticket.clone() });
         handle_request(routes.clone(), account.clone(), addr, request)
     });
     let connection = http1::Builder::new()

@@ -10,8 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::auth::Caller;
-use crate::limits::TOKEN_CONNECTIONS_PER_FREE;
+use crate::limits::USER_CONNECTIONS_PER_FREE;
 
 /// The connections of one listener. If it is full, a new connection displaces the oldest one that has not authenticated.
 #[derive(Debug)]
@@ -25,8 +24,8 @@ pub struct Admission {
 #[derive(Debug, Default)]
 struct State {
     authenticated: usize,
-    /// How many of those each token has. The empty name stands for the clients without a limit.
-    by_token: BTreeMap<String, usize>,
+    /// How many of those each user has. The empty name stands for the clients without a limit.
+    by_user: BTreeMap<String, usize>,
     /// The other connections in the order of their arrival, each with the channel that closes it.
     unauthenticated: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
     next_number: u64,
@@ -37,14 +36,14 @@ struct State {
 pub struct Ticket {
     admission: Arc<Admission>,
     number: u64,
-    /// The token with which the connection first authenticated.
-    token: OnceLock<String>,
+    /// The user with which the connection first authenticated.
+    user: OnceLock<String>,
 }
 
-/// A token has its share of a listener's connections.
+/// A user has its share of a listener's connections.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "max number of clients reached: this token has {0} connections to this port, and the rest are reserved; close some"
+    "max number of clients reached: this user has {0} connections to this port, and the rest are reserved; close some"
 )]
 pub struct TooManyConnections(usize);
 
@@ -75,36 +74,29 @@ impl Admission {
         let (number, (close, displaced)) = (state.next_number, oneshot::channel());
         state.next_number += 1;
         state.unauthenticated.insert(number, (Instant::now(), close));
-        Some((Ticket { admission: self.clone(), number, token: OnceLock::new() }, Displaced(displaced)))
+        Some((Ticket { admission: self.clone(), number, user: OnceLock::new() }, Displaced(displaced)))
     }
 }
 
 impl Ticket {
-    /// Records that the connection needs no credentials. It is never displaced afterwards.
-    pub fn trust(&self) {
-        // Only tokens have a share.
-        let _ = self.authenticate(&Caller::Trusted);
-    }
-
-    /// Records that the connection has shown its credentials. It is never displaced afterwards.
+    /// Records that the connection has authenticated. It is never displaced afterwards. The empty `user` has no limit.
     ///
     /// # Errors
-    /// If its token already has its share. That depends on the free connections, so some always remain for other tokens.
-    pub fn authenticate(&self, caller: &Caller) -> Result<(), TooManyConnections> {
-        if self.token.get().is_some() {
+    /// If its user already has its share. That depends on the free connections, so some always remain for other users.
+    pub fn authenticate(&self, user: &str) -> Result<(), TooManyConnections> {
+        if self.user.get().is_some() {
             return Ok(());
         }
-        let token = if caller.rules().is_some() { caller.name() } else { "" };
         let mut state = self.admission.state.lock();
-        let own = state.by_token.get(token).copied().unwrap_or(0);
+        let own = state.by_user.get(user).copied().unwrap_or(0);
         let free =
             self.admission.connections_max.load(Ordering::Relaxed).saturating_sub(state.authenticated + 1);
-        if !token.is_empty() && own > TOKEN_CONNECTIONS_PER_FREE * free {
+        if !user.is_empty() && own > USER_CONNECTIONS_PER_FREE * free {
             return Err(TooManyConnections(own));
         }
         if state.unauthenticated.remove(&self.number).is_some() {
             state.authenticated += 1;
-            state.by_token.insert(self.token.get_or_init(|| token.to_owned()).clone(), own + 1);
+            state.by_user.insert(self.user.get_or_init(|| user.to_owned()).clone(), own + 1);
         }
         Ok(())
     }
@@ -114,10 +106,10 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
         state.unauthenticated.remove(&self.number);
-        let Some(token) = self.token.take() else { return };
+        let Some(user) = self.user.take() else { return };
         state.authenticated -= 1;
-        if let Some(own @ 2..) = state.by_token.remove(&token) {
-            state.by_token.insert(token, own - 1);
+        if let Some(own @ 2..) = state.by_user.remove(&user) {
+            state.by_user.insert(user, own - 1);
         }
     }
 }
@@ -145,14 +137,14 @@ mod tests {
         let admission = Admission::new(2, second);
         let (known, known_signal) = admission.admit().unwrap();
         let (idle, idle_signal) = admission.admit().unwrap();
-        known.trust();
+        known.authenticate("").unwrap();
         assert!(admission.admit().is_none());
 
         tokio::time::advance(second).await;
         let (new, _) = admission.admit().unwrap();
         assert_eq!((is_closed(known_signal), is_closed(idle_signal)), (None, Some(())));
         drop(idle);
-        new.trust();
+        new.authenticate("").unwrap();
         tokio::time::advance(second).await;
         assert!(admission.admit().is_none());
         drop(known);

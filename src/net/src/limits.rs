@@ -1,4 +1,4 @@
-//! Limits, timeouts and intervals of the peer transport, TLS and authentication.
+//! Limits, timeouts and intervals of the peer transport, TLS and the listeners.
 
 use std::time::Duration;
 
@@ -51,26 +51,7 @@ const _: () = assert!(
 );
 
 const _: () = assert!(quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
-/// Maximum number of tokens of one cluster.
-pub const TOKENS_MAX: usize = 1024;
-/// Longest text of a rule, in bytes. It fits a key prefix of 1 KiB.
-pub const TOKEN_RULE_BYTES_MAX: usize = 1024 + 256;
-/// Number of random bytes in the secret of a token.
-pub const TOKEN_SECRET_BYTES: usize = 32;
-/// Shortest root token, in bytes. In hexadecimal digits it has 128 bits.
-pub const ROOT_TOKEN_BYTES_MIN: usize = 32;
-/// Longest token that is checked, in bytes.
-pub const TOKEN_BYTES_MAX: usize = 512;
-/// How long a node that cannot reach the meta group keeps accepting the tokens it knows. Under any failure, a
-/// deleted token is accepted for at most this long.
-pub const TOKENS_UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
-/// Maximum burst of failed authentication attempts from one address.
-pub const AUTH_FAILURES_MAX: u64 = 20;
-/// Time after which one failed authentication attempt stops counting.
-pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
-/// Maximum number of addresses whose failed authentication attempts are tracked.
-pub const AUTH_ADDRESSES_MAX: usize = 4096;
 /// How long a client may take to authenticate before a new connection to a full port displaces it.
 pub const CLIENT_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// A token may have this many connections to a port for each that is still free, so one token gets at most 16/17 of them.
-pub const TOKEN_CONNECTIONS_PER_FREE: usize = 16;
+/// A user may have this many connections to a port for each that is still free, so one user gets at most 16/17 of them.
+pub const USER_CONNECTIONS_PER_FREE: usize = 16;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_auth::Authenticator;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_base::{GroupId, NodeId};
@@ -16,7 +17,6 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
-use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Invalidation, Reply};
@@ -29,8 +29,8 @@ use crate::routing::Requests;
 use crate::storage::Storage;
 use crate::{
     BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node,
-    NodeInner, Order, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, Tokens, Watches,
-    WriteOk,
+    NodeInner, Order, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, UserSettings,
+    Users, Watches, WriteOk,
 };
 
 impl Node {
@@ -38,21 +38,21 @@ impl Node {
     pub fn new(
         storage: Storage,
         security: Security,
-        authenticator: Authenticator,
+        user_settings: UserSettings,
         client_memory: Arc<ClientMemory>,
     ) -> Self {
         let storage = Arc::new(storage);
         let config = storage.config();
-        let authenticator = Arc::new(authenticator);
         let requests = Requests::new(storage.clone());
         let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
-        let tokens = Arc::new(Tokens::new(requests.clone(), metadata_store.clone(), authenticator.clone()));
+        let users = Arc::new(Users::new(config.clone(), metadata_store.clone(), user_settings));
+        let authenticator = users.authenticator().clone();
         let functions = Arc::new(Functions::new(metadata_store.clone()));
         let inner = NodeInner {
             namespaces: Namespaces::new(
                 requests.clone(),
                 metadata_store.clone(),
-                tokens.clone(),
+                users.clone(),
                 functions.clone(),
             ),
             scripts: Scripts::new(storage.clone(), metadata_store.clone()),
@@ -65,7 +65,7 @@ impl Node {
             storage,
             requests,
             metadata_store,
-            tokens,
+            users,
             functions,
             authenticator,
             security,
@@ -463,9 +463,9 @@ impl Node {
         &self.inner.namespaces
     }
 
-    /// Returns the access tokens.
-    pub fn tokens(&self) -> &Arc<Tokens> {
-        &self.inner.tokens
+    /// Returns the users.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.inner.users
     }
 
     /// Returns the function libraries.

@@ -58,7 +58,7 @@ pub use meta_group::functions::Functions;
 pub use meta_group::namespaces::{KnownNames, Namespaces};
 pub use meta_group::scripts::Scripts;
 use meta_group::store::MetadataStore;
-pub use meta_group::tokens::{TokenRequest, Tokens};
+pub use meta_group::users::{TokenRequest, UserSettings, Users};
 pub use metadata::backup_schedule::BackupSchedule;
 pub use metrics::process::{cpu_seconds, system_memory_bytes};
 pub use mirror::transfer::{MirroredParts, is_mirrored_part};
@@ -67,10 +67,10 @@ pub use mirror::{
     encode_states,
 };
 use parking_lot::Mutex;
+use quorate_auth::Authenticator;
 use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::SlowLog;
-use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
 use read_through::Loaders;
@@ -112,7 +112,7 @@ struct NodeInner {
     requests: Arc<Requests>,
     metadata_store: Arc<MetadataStore>,
     namespaces: Namespaces,
-    tokens: Arc<Tokens>,
+    users: Arc<Users>,
     scripts: Scripts,
     functions: Arc<Functions>,
     watches: Watches,

@@ -244,17 +244,13 @@ pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
 /// How often a node without a replica of the meta group checks whether one has been opened.
 pub const META_POLL: Duration = Duration::from_millis(20);
-/// Maximum total size of all stored tokens, in bytes.
-pub const TOKENS_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of rules of one token.
-pub const TOKEN_RULES_MAX: usize = 32;
-/// Longest name of a token or of its user, in bytes.
-pub const TOKEN_NAME_BYTES_MAX: usize = 64;
-/// How often a node confirms with the meta group that its token registry is current. While the meta group is
-/// available, a deleted token is accepted for at most this long.
-pub const TOKENS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before a node without a token registry requests it again.
-pub const TOKENS_RETRY: Duration = Duration::from_millis(100);
+/// Maximum total size of all stored users, in bytes.
+pub const USERS_BYTES_MAX: usize = 1 << 20;
+/// How often a node confirms with the meta group that its user registry is current. While the meta group is
+/// available, a deleted user is accepted for at most this long.
+pub const USERS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a node without a user registry requests it again.
+pub const USERS_RETRY: Duration = Duration::from_millis(100);
 /// How long the tombstone of a key deleted by a mirrored cluster is retained.
 pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum attempts to read or merge mirrored keys that are modified concurrently.
@@ -292,11 +288,11 @@ pub const LIBRARIES_MAX: usize = 1024;
 pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes of the scripts that a cluster keeps for its clients.
 pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
-/// The bytes of those that one token may have loaded.
-pub const SCRIPTS_BYTES_PER_TOKEN_MAX: u64 = SCRIPTS_LOADED_BYTES_MAX / 4;
-/// The number of scripts that one token may have loaded.
-pub const SCRIPTS_PER_TOKEN_MAX: usize = 4096;
-/// How often `SCRIPT LOAD` is tried if other nodes load scripts with the same token meanwhile.
+/// The bytes of those that one user may have loaded.
+pub const SCRIPTS_BYTES_PER_USER_MAX: u64 = SCRIPTS_LOADED_BYTES_MAX / 4;
+/// The number of scripts that one user may have loaded.
+pub const SCRIPTS_PER_USER_MAX: usize = 4096;
+/// How often `SCRIPT LOAD` is tried if other nodes load scripts with the same user meanwhile.
 pub const SCRIPT_LOAD_ATTEMPTS_MAX: usize = 64;
 /// How long a cluster keeps a script after it was last loaded.
 pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);

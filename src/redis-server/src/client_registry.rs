@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
 use quorate_common::client_memory::{ClientAccount, ClientMemory};
-use quorate_net::auth::Caller;
 use quorate_util::clock::boot_ms;
 use tokio::sync::{Notify, watch};
 
@@ -29,10 +29,6 @@ pub enum ListenerKind {
     Cluster,
 }
 
-/// The user of an unauthenticated client. This name is also accepted with any token, because clients send it
-/// when configured with only a password.
-pub(crate) const USER_DEFAULT: &str = "default";
-
 /// The state of one client connection that other connections can see.
 #[derive(Debug)]
 pub(crate) struct RespClient {
@@ -41,8 +37,7 @@ pub(crate) struct RespClient {
     pub(crate) addr: SocketAddr,
     pub(crate) local: SocketAddr,
     pub(crate) name: Mutex<Bytes>,
-    pub(crate) user: Mutex<Bytes>,
-    /// The permissions of the connection, or `None` while it is not authenticated.
+    /// The user of the connection, or `None` while it is not authenticated.
     pub(crate) caller: Mutex<Option<Caller>>,
     /// Accounts for the connection's buffer memory.
     pub(crate) account: Arc<ClientAccount>,
@@ -77,10 +72,15 @@ impl RespClient {
         self.caller.lock().as_ref().is_some_and(check)
     }
 
+    /// Returns the name of the connection's user, which is `default` while it is not authenticated.
+    pub(crate) fn user(&self) -> String {
+        self.caller.lock().as_ref().map_or(DEFAULT_USER, |caller| caller.name()).to_owned()
+    }
+
     /// Returns whether two connections have the same rules, so that either may see the keys of the other.
     pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
         let other = other.caller.lock().clone();
-        other.is_some_and(|other| self.is_allowed(|caller| caller.rules() == other.rules()))
+        other.is_some_and(|other| self.is_allowed(|caller| caller.selectors() == other.selectors()))
     }
 
     /// Returns an unrestricted client that belongs to no listener.
@@ -88,7 +88,7 @@ impl RespClient {
     pub(crate) fn for_test() -> Arc<Self> {
         let addr = SocketAddr::from(([127, 0, 0, 1], 1));
         let client = Clients::new(Arc::default()).register(addr, addr);
-        *client.caller.lock() = Some(Caller::Trusted);
+        *client.caller.lock() = Some(Caller::unchecked(quorate_auth::User::open_default()));
         client
     }
 
@@ -203,7 +203,7 @@ impl RespClient {
             line,
             " cmd={} user={} redir=-1 resp={}",
             command_table::name_of(self.last_command.load(Relaxed)),
-            text(&self.user.lock()),
+            self.user(),
             self.protocol.load(Relaxed)
         );
         let _ = writeln!(line, " lib-name={} lib-ver={}", text(&library), text(&version));
@@ -234,7 +234,6 @@ impl Clients {
             addr,
             local,
             name: Mutex::default(),
-            user: Mutex::new(Bytes::from_static(USER_DEFAULT.as_bytes())),
             caller: Mutex::new(None),
             account: self.memory.open_account(),
             library: Mutex::default(),
@@ -266,8 +265,8 @@ impl Clients {
         self.open.lock().remove(&id);
     }
 
-    /// Returns every connection, the oldest first.
+    /// Returns every connection that the server has not closed, the oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<RespClient>> {
-        self.open.lock().values().cloned().collect()
+        self.open.lock().values().filter(|client| !client.is_closed()).cloned().collect()
     }
 }

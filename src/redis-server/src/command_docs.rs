@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use quorate_commands::command_info;
 use quorate_commands::commands::spec::Spec;
 use quorate_commands::commands::unsupported::UNSUPPORTED;
 
-use crate::{command_info, command_table};
+use crate::command_table;
 
 /// The path of the generated command reference, `docs/reference/redis-compatibility.md`.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis-compatibility.md");
@@ -79,7 +80,7 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
         let names = family.commands.iter().map(|name| markdown(name)).collect::<Vec<_>>();
         let _ = writeln!(text, "| {} | {} | {} |", family.name, names.join(", "), family.reason);
     }
-    text += "\nThese subcommands are not supported either. Use `quorate token` in place of `ACL`, and `quorate node` and \
+    text += "\nThese subcommands are not supported either. Use `quorate node` and \
              `quorate group` to change the cluster.\n\n| Command | Subcommands |\n|---|---|\n";
     for (command, subcommands) in missing_subcommands() {
         let _ = writeln!(text, "| {} | {} |", markdown(command), subcommands.join(", "));
@@ -90,7 +91,7 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
 /// Returns, as Markdown, the subcommands that Redis has and each supported command lacks.
 fn missing_subcommands() -> BTreeMap<&'static str, Vec<String>> {
     let mut missing: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (command, subcommand) in command_info::names().filter_map(|name| name.split_once('|')) {
+    for (command, subcommand) in command_info::every().filter_map(|info| info.name.split_once('|')) {
         if let Some(entry) = command_table::find(command.as_bytes())
             && entry.spec.subcommand(subcommand.as_bytes()).is_none()
         {

@@ -173,4 +173,27 @@ mod tests {
         assert_eq!(of(KeyPositions::STREAMS, "xread count 1"), Vec::<&str>::new());
         assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x -1 a b"), Vec::<&str>::new());
     }
+
+    #[test]
+    fn specs_match_redis_command_info() {
+        let assert_matches = |spec: &Spec| {
+            let info = quorate_commands::command_info::by_name(spec.name)
+                .unwrap_or_else(|| panic!("no command info for {}", spec.name));
+            let (keys, writes) = (spec.keys, info.flags.contains(&"write"));
+            // Such keys have no fixed positions.
+            let is_counted =
+                [KeyPositions::NUMKEYS_SECOND, KeyPositions::NUMKEYS_FIRST, KeyPositions::NUMKEYS_PAIRS]
+                    .contains(&keys)
+                    || keys.first < 0;
+            let keys = if is_counted { KeyPositions::NONE } else { keys };
+            let here = (spec.arity.into(), [keys.first, keys.last, keys.step].map(i64::from));
+            assert_eq!((info.arity, info.positions), here, "{}", spec.name);
+            let writes = writes || spec.subcommands.iter().any(Spec::writes);
+            assert!(writes == spec.writes() || spec.name.starts_with("function"), "{}", spec.name);
+        };
+        for known in all() {
+            assert_matches(known.spec);
+            known.spec.subcommands.iter().for_each(assert_matches);
+        }
+    }
 }

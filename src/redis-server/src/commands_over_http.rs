@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use quorate_auth::Caller;
 use quorate_base::blocking;
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::trace;
-use quorate_net::auth::Caller;
 use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
 use serde_json::{Value as Json, json};
 
@@ -106,9 +106,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
     let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
     session.translates_errors = false;
-    if let Caller::Granted(grant) = caller {
-        session.sign_in(grant);
-    }
+    session.sign_in(caller);
     let mut out = BytesMut::new();
     let mut at = 0;
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::args::small_integer;
-use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
 use quorate_state::command::Command;
+
+use crate::command_table::{CommandKind, ServerCommand};
 
 /// Checks a number that a command names, with the same error as for a number that was never assigned.
 pub(crate) fn check_exists(node: &ClusterNode, database: NamespaceId) -> Result<(), Value> {
@@ -16,10 +17,17 @@ pub(crate) fn check_exists(node: &ClusterNode, database: NamespaceId) -> Result<
 }
 
 /// Refuses a command that uses keys if the selected database was deleted. Others, such as `SELECT`, still work.
-pub(crate) fn check_selected(node: &ClusterNode, spec: &Spec, selected: NamespaceId) -> Result<(), Value> {
+pub(crate) fn check_selected(
+    node: &ClusterNode,
+    kind: CommandKind,
+    selected: NamespaceId,
+) -> Result<(), Value> {
     let uses_keys = matches!(
-        spec.permission,
-        Some(Permission::Data | Permission::ScriptKeys | Permission::ReadArguments)
+        kind,
+        CommandKind::Data(_)
+            | CommandKind::Server(
+                ServerCommand::Eval(_) | ServerCommand::Watch | ServerCommand::CacheInvalidate
+            )
     );
     if !uses_keys || node.namespaces().exists(selected) {
         return Ok(());

@@ -54,7 +54,7 @@ impl BuildCost {
             return blocking::compute_if(self == Self::Heavy, build).await;
         }
         let computed = async {
-            let _share = shared.heavy_reads.acquire(session.token().to_owned()).await;
+            let _share = shared.heavy_reads.acquire(session.share()).await;
             blocking::compute_sliced(build).await
         };
         Box::pin(session.client.unless_gone(computed)).await.unwrap_or_else(cancelled)

@@ -22,7 +22,6 @@ mod classify;
 mod client_registry;
 #[cfg(test)]
 mod command_docs;
-mod command_info;
 mod command_table;
 mod commands_over_http;
 mod commit_order;
@@ -62,7 +61,7 @@ use tokio::time::Instant;
 use tracking::Tracker;
 
 pub use client_registry::ListenerKind;
-pub use command_info::changed_keys;
+pub use quorate_commands::command_info::changed_keys;
 
 /// The RESP server of one node. Its listeners and clones share state and metrics.
 #[derive(Debug, Clone)]
@@ -82,7 +81,7 @@ struct RespShared {
     cluster: Clients,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
-    /// The heavy reads of collections, by token.
+    /// The heavy reads of collections, by user.
     heavy_reads: shares::Shares<String>,
     blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
@@ -110,7 +109,7 @@ impl Resp {
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
             scripts: Arc::default(),
-            heavy_reads: shares::Shares::new(limits::HEAVY_READS_PER_TOKEN_MAX),
+            heavy_reads: shares::Shares::new(limits::HEAVY_READS_PER_USER_MAX),
             blocked: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),

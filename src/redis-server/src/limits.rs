@@ -130,9 +130,9 @@ pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
 pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
-/// The script worker threads for each CPU. A token may use one for scripts and one for commands on large values.
+/// The script worker threads for each CPU. A user may use one for scripts and one for commands on large values.
 pub const SCRIPT_THREADS_PER_CORE: usize = 3;
-/// The bytes of writes that a token's scripts, or its commands on large values, may have waiting for their commit. Further
+/// The bytes of writes that a user's scripts, or its commands on large values, may have waiting for their commit. Further
 /// ones keep their threads until there is capacity. A larger result commits alone.
 pub const SCRIPT_RESULTS_BYTES_MAX: usize = 16 << 20;
 /// A result of up to this many bytes does not count towards that limit.
@@ -141,8 +141,8 @@ pub const SCRIPT_SMALL_RESULT_BYTES_MAX: usize = 16 << 10;
 pub const RESP_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a script that cannot write runs without latches. It needs another run for keys that it has not declared.
 pub const READ_ONLY_RUNS_MAX: usize = 3;
-/// The most heavy reads of collections that one token may have in progress on a node: half of those of all clients.
-pub const HEAVY_READS_PER_TOKEN_MAX: usize = quorate_base::limits::SLICED_JOBS_MAX / 2;
+/// The most heavy reads of collections that one user may have in progress on a node: half of those of all clients.
+pub const HEAVY_READS_PER_USER_MAX: usize = quorate_base::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts with the same first key that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Number of a cross-group script's first keys by which it can join the queue of other scripts.

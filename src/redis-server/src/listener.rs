@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
+use crate::server::acl::refresh_clients;
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
 
@@ -64,9 +65,6 @@ impl Resp {
             let Some((ticket, displaced)) = admission.admit() else {
                 return reject(&stream, &acceptor, &self.shared);
             };
-            if !self.shared.config.auth {
-                ticket.trust();
-            }
             let (acceptor, shared, stopping) = (acceptor.clone(), self.shared.clone(), watcher.clone());
             connections.spawn(async move {
                 tokio::select! {
@@ -77,12 +75,14 @@ impl Resp {
             });
         };
         let sampling = sample_rates(&self.shared);
-        tokio::pin!(stop, sampling);
+        let following = follow_users(&self.shared);
+        tokio::pin!(stop, sampling, following);
         loop {
             tokio::select! {
                 () = &mut stop => break,
                 Some(_) = connections.join_next() => {}
                 () = &mut sampling => {}
+                () = &mut following => {}
                 stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
             }
         }
@@ -100,6 +100,20 @@ impl Resp {
 async fn sample_rates(shared: &RespShared) {
     loop {
         shared.metrics.sample_rates(Instant::now());
+        sleep(RESP_RATE_INTERVAL).await;
+    }
+}
+
+/// Applies each change of users to the connections. Never returns.
+async fn follow_users(shared: &RespShared) {
+    loop {
+        if let Some(node) = shared.node() {
+            let mut registry = node.authenticator().subscribe();
+            refresh_clients(shared);
+            while registry.changed().await.is_ok() {
+                refresh_clients(shared);
+            }
+        }
         sleep(RESP_RATE_INTERVAL).await;
     }
 }

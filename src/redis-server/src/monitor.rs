@@ -1,4 +1,4 @@
-//! `MONITOR`: streams the commands that this node receives to admin clients.
+//! `MONITOR`: streams the commands that this node receives.
 //!
 //! Commands are reported after each run, so the fast paths need no code for it, and a run costs one atomic load while
 //! there is no monitor. Lines have a limited length and go through the monitor's mailbox, so a monitor that reads too
@@ -7,14 +7,14 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use quorate_auth::Caller;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::spec::{Permission, Spec};
+use quorate_commands::command_info;
+use quorate_commands::commands::spec::Spec;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::parse::Frame;
-use quorate_net::auth::{Caller, Verb};
 
-use crate::acl::may_subscribe;
-use crate::command_info;
+use crate::acl::rules::may_subscribe;
 use crate::command_table::{self, CommandKind, ServerCommand, TopicKind};
 use crate::databases::parse_select;
 use crate::limits::MONITOR_LINE_BYTES_MAX;
@@ -33,8 +33,9 @@ pub(crate) fn report(
         // The arguments of an unknown command, such as a misspelled `AUTH`, may be secret.
         let Some(entry) = command_table::find(&frame[0]) else { continue };
         let Some(called) = entry.spec.resolve(&frame[1..]) else { continue };
-        let may_have_secrets = entry.spec.permission == Some(Permission::Nothing);
-        let is_admin = command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&"admin"));
+        let has_flag =
+            |flag| command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&flag));
+        let (may_have_secrets, is_admin) = (has_flag("no_auth"), has_flag("admin"));
         if is_admin || !(is_authenticated || may_have_secrets) {
             continue;
         }
@@ -57,12 +58,12 @@ pub(crate) fn report(
     }
 }
 
-/// The `admin` permission alone gives access neither to data nor to messages.
+/// The permission to run `MONITOR` alone gives access neither to data nor to messages.
 fn may_see_arguments(caller: &Caller, spec: &Spec, namespace: NamespaceId) -> bool {
     if spec.group == "pubsub" {
         may_subscribe(caller, TopicKind::Pattern, b"*")
     } else {
-        caller.check_prefix(Verb::Read, namespace, b"").is_ok()
+        caller.may_read_all(namespace, b"")
     }
 }
 

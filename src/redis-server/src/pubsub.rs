@@ -18,7 +18,6 @@ use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
-use quorate_net::auth::Verb;
 use quorate_node::{KeyEventBatch, KeyEventPosition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -57,7 +56,7 @@ const SENTINEL_CHANNELS: &[&str] = &[
     "+slave-reconf-done",
 ];
 
-/// Returns whether a channel is reserved for Sentinel events. Any token may subscribe, and no client may publish.
+/// Returns whether a channel is reserved for Sentinel events. Any user may subscribe, and no client may publish.
 pub(crate) fn is_sentinel_channel(channel: &[u8]) -> bool {
     SENTINEL_CHANNELS.iter().any(|name| name.as_bytes() == channel)
 }
@@ -206,7 +205,7 @@ impl Mailbox {
     }
 
     pub(crate) fn may_read(&self, key: &Key) -> bool {
-        self.client.is_allowed(|caller| caller.check_key(Verb::Read, key).is_ok())
+        self.client.is_allowed(|caller| caller.may_read(key))
     }
 
     /// Only a full socket shows that the client has stopped reading. The queue also stands still while the
@@ -272,6 +271,17 @@ impl Broker {
     /// Disconnects the subscribers of a message that cannot be delivered.
     pub(crate) fn disconnect_subscribers(&self, is_shard: bool, channel: &Bytes) {
         disconnect(matching(&self.topics.lock(), is_shard, channel));
+    }
+
+    /// Disconnects the clients that have a subscription for which `is_allowed` does not hold.
+    pub(crate) fn disconnect_unless(&self, is_allowed: impl Fn(&RespClient, TopicKind, &[u8]) -> bool) {
+        for ((kind, name), subscribers) in self.topics.lock().iter() {
+            for mailbox in
+                subscribers.mailboxes.iter().filter(|mailbox| !is_allowed(&mailbox.client, *kind, name))
+            {
+                mailbox.client.close();
+            }
+        }
     }
 
     /// Disconnects all subscribers, after unknown messages were lost.

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate_auth::Caller;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_commands::commands::spec::Property;
 use quorate_commands::errors;
@@ -18,14 +19,13 @@ use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_common::trace::SlowRequest;
 use quorate_net::admission::Ticket;
-use quorate_net::auth::{Caller, Grant};
 use quorate_state::command::Condition;
 use quorate_util::{clock, random};
 
-use crate::acl::may_subscribe;
+use crate::acl::rules::may_subscribe;
 use crate::arguments::{ARGUMENT_BYTES, detach_argument};
 use crate::blocking::BlockedCommand;
-use crate::client_registry::{RespClient, USER_DEFAULT};
+use crate::client_registry::RespClient;
 use crate::command_table::CommandEntry;
 use crate::large_reply::LargeReply;
 use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
@@ -91,6 +91,8 @@ pub(crate) struct QueuedCommands {
     bytes: usize,
     /// Whether a command was rejected, so that `EXEC` will abort.
     pub(crate) is_aborted: bool,
+    /// Whether the rules of the client's user have changed since a command was queued.
+    pub(crate) has_new_rules: bool,
     /// The namespace chosen by a queued `SELECT`, for the commands after it.
     pub(crate) namespace: Option<NamespaceId>,
 }
@@ -132,8 +134,10 @@ pub(crate) struct Session {
     pub(crate) readonly: bool,
     pub(crate) queue: Option<QueuedCommands>,
     pub(crate) watched: WatchedKeys,
-    /// The permissions of the client's token, or `None` if the client has not authenticated.
-    pub(crate) grant: Option<Arc<Grant>>,
+    /// The client's user, or `None` if the client has not authenticated.
+    pub(crate) caller: Option<Caller>,
+    /// Whether protected mode refuses the client while the user `default` needs no password.
+    pub(crate) is_protected: bool,
     /// The connection's claim on its listener's limit. A session for an HTTP request has none.
     pub(crate) ticket: Option<Ticket>,
     pub(crate) commands: u64,
@@ -169,14 +173,12 @@ pub(crate) struct Session {
     state_charge: MemoryCharge,
     /// The seed of the last command.
     seed: u64,
-    requires_token: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
 }
 
 impl Session {
     pub(crate) fn new(client: Arc<RespClient>, listener_kind: ListenerKind, config: &Config) -> Self {
-        *client.caller.lock() = (!config.auth).then_some(Caller::Trusted);
         Self {
             run_commands_max: RESP_BATCH_COMMANDS_MAX,
             has_large_reads: false,
@@ -184,7 +186,7 @@ impl Session {
             decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             seed: random::bits64(),
-            requires_token: config.auth,
+            is_protected: config.protected_mode && !client.addr.ip().to_canonical().is_loopback(),
             client,
             listener_kind,
             namespace: DEFAULT_NAMESPACE,
@@ -195,7 +197,7 @@ impl Session {
             readonly: false,
             queue: None,
             watched: WatchedKeys::default(),
-            grant: None,
+            caller: None,
             ticket: None,
             commands: 0,
             closing: false,
@@ -222,7 +224,7 @@ impl Session {
         };
         let wall_ms = clock::wall_ms();
         let seed = self.seed;
-        let caller = self.grant.as_ref().map_or(0, |grant| grant.number());
+        let caller = self.caller.as_ref().map_or(0, |caller| caller.id());
         Context { namespace, databases, value_bytes_max, wall_ms, seed, caller }
     }
 
@@ -345,9 +347,9 @@ impl Session {
         }
     }
 
-    /// Returns the ID of the client's token, or an empty string if it has none.
-    pub(crate) fn token(&self) -> &str {
-        self.grant.as_ref().map_or("", |grant| &grant.id)
+    /// Returns the name under which the client's share of a resource is counted.
+    pub(crate) fn share(&self) -> String {
+        self.caller.as_ref().map(|caller| caller.share()).unwrap_or_default()
     }
 
     /// Handles a command that was rejected for a transient reason. If later commands depend on it, closes the
@@ -372,36 +374,30 @@ impl Session {
         self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
     }
 
-    pub(crate) fn user(&self) -> &str {
-        self.grant.as_ref().map_or(USER_DEFAULT, |grant| &grant.user)
-    }
-
-    /// Authenticates the connection with a token's permissions. If its rules differ from those of the
-    /// previous token, the connection closes if it tracks keys, is a monitor, or has a subscription that is no
-    /// longer allowed.
-    pub(crate) fn sign_in(&mut self, grant: Arc<Grant>) {
-        let caller = Caller::Granted(grant.clone());
-        if !self.client.is_allowed(|before| before.rules() == caller.rules()) {
+    /// Gives the connection a user, or new rules for its user. If the rules differ, the connection closes if it tracks
+    /// keys, is a monitor, or has a subscription that is no longer allowed.
+    pub(crate) fn sign_in(&mut self, caller: Caller) {
+        if self.caller.as_ref().is_none_or(|before| before.selectors() != caller.selectors()) {
             let is_allowed = |topics: &Subscriptions| {
                 !topics.is_monitor() && topics.all(|kind, name| may_subscribe(&caller, kind, name))
             };
             if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
                 (self.tracking, self.subscriptions, self.closing) = (None, None, true);
             }
+            if let Some(queue) = &mut self.queue {
+                queue.has_new_rules = true;
+            }
         }
-        *self.client.caller.lock() = Some(caller);
-        *self.client.user.lock() = Bytes::from(grant.user.clone());
-        // Every batch clones this `Arc`, so connections with the same token must not share its reference count.
-        self.grant = Some(Arc::new(Grant::clone(&grant)));
+        *self.client.caller.lock() = Some(caller.clone());
+        self.caller = Some(caller);
     }
 
     /// Revokes the connection's permissions, and drops its transaction, watched keys and subscriptions.
     pub(crate) fn sign_out(&mut self) {
         self.end_transaction();
         self.watched.clear();
-        (self.tracking, self.subscriptions, self.grant) = (None, None, None);
-        *self.client.caller.lock() = (!self.requires_token).then_some(Caller::Trusted);
-        *self.client.user.lock() = Bytes::from_static(USER_DEFAULT.as_bytes());
+        (self.tracking, self.subscriptions, self.caller) = (None, None, None);
+        *self.client.caller.lock() = None;
     }
 
     pub(crate) fn reset(&mut self) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// An equal number of permits for each owner, such as a token.
+/// An equal number of permits for each owner, such as a user.
 #[derive(Debug)]
 pub(crate) struct Shares<K> {
     permits: usize,

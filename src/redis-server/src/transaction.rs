@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_auth::Denied;
 use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::Property;
@@ -39,7 +40,7 @@ use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCH
 use crate::scripting::commands as script;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session, WatchedKeys};
-use crate::{command_table, commit_order, databases, server};
+use crate::{acl, command_table, commit_order, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -124,6 +125,11 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         return Value::Error(ABORTED.to_owned());
     }
     let queued = in_context(call.context, &queue.frames);
+    if queue.has_new_rules
+        && let Err(error) = check_again(call, &queued)
+    {
+        return error;
+    }
     let (mut pending, commands) = match plan_all(call.node, &queued, &mut call.session.decoded_charge).await {
         Ok(planned) => planned,
         Err(error) => return error,
@@ -152,6 +158,21 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     }
 }
 
+/// Checks the queued commands against rules that have changed since. Redis would execute those that are still allowed,
+/// but half of a transaction is of no use.
+fn check_again(call: &Call<'_>, queued: &[(Context, &Frame)]) -> Result<(), Value> {
+    let caller = call.session.caller.clone().ok_or(Denied::Missing);
+    let user = caller.as_ref().map_err(acl::denied_reply)?;
+    for (context, frame) in queued {
+        if let Err(refusal) = acl::dry_run(user, context, frame) {
+            let (authenticator, client) = (call.node.authenticator(), Some(&*call.session.client));
+            let guard = acl::Guard { authenticator, caller: &caller, client, is_in_transaction: true };
+            return Err(guard.refuse(user, &refusal, context.wall_ms));
+        }
+    }
+    Ok(())
+}
+
 /// Gives a general error of a whole transaction the code that clients expect from `EXEC`.
 fn as_abort(error: Value) -> Value {
     match &error {
@@ -178,6 +199,7 @@ pub(crate) async fn plan_batched(
             })
     };
     if queue.is_aborted
+        || queue.has_new_rules
         || queue.frames.len() > RESP_RUN_TXN_COMMANDS_MAX
         || !queue.frames.iter().all(is_simple)
     {
@@ -266,7 +288,7 @@ async fn plan_all(
         if !node.namespaces().exists(context.namespace)
             && let Some(entry) = command_table::find(&frame[0])
         {
-            databases::check_selected(node, entry.spec, context.namespace)?;
+            databases::check_selected(node, entry.kind, context.namespace)?;
         }
         let planned = commands.len();
         pending

@@ -45,7 +45,7 @@ pub(super) fn banner(config: &Config, http: SocketAddr) -> String {
     {
         let Some(address) = address.map(connectable) else { continue };
         let tls = if has_tls { " --tls --cacert CA_FILE" } else { "" };
-        let auth = if config.auth { " --askpass" } else { "" };
+        let auth = if config.auth || config.requirepass.is_some() { " --askpass" } else { "" };
         rows.push((label, format!("redis-cli{mode} -h {} -p {}{tls}{auth}", address.ip(), address.port())));
     }
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());

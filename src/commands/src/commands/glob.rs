@@ -93,6 +93,11 @@ impl Glob {
         first.wildcards.first().map_or(&first.tail, |(literal, _)| literal).clone()
     }
 
+    /// Returns whether the pattern is known to match every text that starts with `prefix`.
+    pub fn matches_all_with(&self, prefix: &[u8]) -> bool {
+        matches!(&self.segments[..], [_, .., last] if last.len == 0) && self.matches(prefix)
+    }
+
     /// Returns the most memory that the parsed form of a pattern needs, in bytes.
     pub fn bytes_max(pattern: &[u8]) -> usize {
         let wildcards = pattern.iter().filter(|byte| b"*?[".contains(byte)).count().min(GLOB_WILDCARDS_MAX);

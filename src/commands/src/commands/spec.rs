@@ -1,4 +1,4 @@
-//! Command specs: name, arity, flags, key positions, properties, permission and documentation. They are the rows
+//! Command specs: name, arity, flags, key positions, properties and documentation. They are the rows
 //! of the command table, and the source of `COMMAND`, `COMMAND DOCS` and the command reference.
 
 use bytes::Bytes;
@@ -39,8 +39,6 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// How the server treats the command. Unlike `flags`, these are not reported to clients.
     pub properties: &'static [Property],
-    /// The required permission. If `None`, a subcommand inherits its command's, and a command needs `admin`.
-    pub permission: Option<Permission>,
 }
 
 /// A way in which the server treats a command specially.
@@ -74,41 +72,6 @@ pub enum Property {
     SlowToPlan,
     /// Building the reply encodes the whole value of the key.
     EncodesValue,
-}
-
-/// The permission that a command needs, before the keys of its plan are checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Permission {
-    /// Needs no permission: clients authenticate or disconnect with this command.
-    Nothing,
-    /// Needs any valid token. The command affects only its own connection and reveals nothing about other
-    /// clients.
-    Token,
-    /// Needs the `admin` permission.
-    Admin,
-    /// Needs an ACL rule for any key, or `admin`. The command's keys are checked after parsing.
-    Data,
-    /// Needs an ACL rule for at least one key or channel.
-    Scripting,
-    /// Needs an ACL rule for some key or channel, and `read` or `write` for each declared key. The commands
-    /// of the script are checked as it runs.
-    ScriptKeys,
-    /// Needs `read` permission for every argument, each of which is a key.
-    ReadArguments,
-    /// Needs `read` permission for at least one key. Invalidations are filtered key by key.
-    ReadSome,
-    /// Needs `read` permission for the whole namespace.
-    ReadNamespace,
-    /// Needs `publish` permission for the channel in the first argument.
-    Publish,
-    /// Needs `subscribe` permission for every argument, each of which is a channel.
-    SubscribeChannels,
-    /// Needs `subscribe` permission for every argument, each of which is a channel pattern.
-    SubscribePatterns,
-    /// Needs an ACL rule for at least one channel, or `admin`. The reply is filtered per channel.
-    ListChannels,
-    /// Needs an ACL rule for every channel named after the subcommand, or `admin`.
-    CountSubscribers,
 }
 
 /// No flags.
@@ -196,7 +159,6 @@ impl Spec {
             differs: None,
             subcommands: &[],
             properties: &[],
-            permission: None,
         }
     }
 
@@ -225,19 +187,14 @@ impl Spec {
         Self { properties, ..self }
     }
 
-    /// Sets the permission that the command needs.
-    pub const fn needs(self, permission: Permission) -> Self {
-        Self { permission: Some(permission), ..self }
-    }
-
     /// Creates a data command from this spec and a planner.
     pub const fn planned_by(self, planner: Planner) -> DataCommand {
-        DataCommand { spec: self.needs(Permission::Data), planning: Planning::Planner(planner) }
+        DataCommand { spec: self, planning: Planning::Planner(planner) }
     }
 
     /// Creates a data command whose arguments go unchanged to a collection command of the store.
     pub(super) const fn on_collection(self, stored: &'static CollectionCommand) -> DataCommand {
-        DataCommand { spec: self.needs(Permission::Data), planning: Planning::Stored(stored) }
+        DataCommand { spec: self, planning: Planning::Stored(stored) }
     }
 
     /// Returns whether the command has this name, in upper or lower case.

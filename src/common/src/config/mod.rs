@@ -107,7 +107,7 @@ pub struct Config {
     pub acllog_max_len: usize,
     /// Whether Redis clients of other machines are refused while the `default` user needs no password.
     pub protected_mode: bool,
-    /// Whether `/metrics` needs no token although `auth` is on.
+    /// Whether `/metrics` needs no authentication.
     pub metrics_open: bool,
     /// Host names that HTTP clients may use for this node besides its own, in lower case. `*.example` stands
     /// for all names below `example`, and `*` for any name.

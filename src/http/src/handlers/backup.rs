@@ -9,11 +9,11 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_auth::KeyAccess;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::Verb;
 use quorate_node::errors::invalid_value;
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
 use quorate_state::backup::ImportChunk;
@@ -78,7 +78,7 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
     let (name, query, deadline) =
-        mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
+        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE, &["replace", "timeout"])?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
 
 pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) -> ApiResult {
     let (name, query, deadline) =
-        mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
+        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE, &["replace", "timeout"])?;
     let namespace = app.node.namespace(&name)?;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
@@ -113,7 +113,7 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
 pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
     let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
-    let caller = auth::caller(&app.node, request.extensions())?;
+    let caller = auth::caller(request.extensions())?;
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];

@@ -7,9 +7,9 @@
 //! affect the others. A malformed body is rejected before anything executes.
 
 use axum::extract::{Request, State};
+use quorate_auth::{Caller, KeyAccess};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::task_supervision::YieldBudget;
-use quorate_net::auth::{Caller, Verb};
 use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Command, Condition};
 use quorate_state::map::{Entry, ValuePart};
@@ -77,7 +77,7 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
     query.flag("values")?;
     query.flag("preview")?;
     idempotency::reject_idempotency_key(&parts.headers)?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = request_body::object(&text)?;
     if batch.operations.len() > BATCH_OPERATIONS_MAX {
@@ -105,7 +105,7 @@ pub(crate) fn parse(
         fields.allow_only(&["op", "ns", "key", "key_b64"])?;
         let (consistency, max_staleness) = query.freshness()?;
         let key = target.key.clone();
-        caller.check_key(Verb::Read, &key)?;
+        caller.check_key("get", KeyAccess::READ, &key)?;
         let part = match query.get("values") {
             _ if query.flag("preview")? => ValuePart::Preview,
             Some("false") => ValuePart::Metadata,

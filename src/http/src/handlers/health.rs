@@ -23,7 +23,7 @@ pub(crate) async fn livez() -> impl IntoResponse {
 /// `GET /readyz`: returns 200 or 503, and with `?verbose` the result of every check.
 pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> ApiResult {
     let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
-    let may_see = auth::authorize_health_details(&app.node, request.extensions());
+    let may_see = auth::authorize_health_details(request.extensions());
     match (verbose, may_see) {
         (true, Err(error)) => Err(error.into()),
         (false, Err(_)) => readiness(false, &without_details(app.node.status().ready())),

@@ -2,8 +2,8 @@
 
 use axum::extract::{Request, State};
 use bytes::Bytes;
+use quorate_auth::KeyAccess;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_net::auth::Verb;
 use quorate_node::errors::invalid_value;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) struct InvalidatedBody {
 
 pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
     let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    let caller = auth::caller(&app.node, request.extensions())?;
+    let caller = auth::caller(request.extensions())?;
     let InvalidateBody { ns, tags, prefix } = request_body::read_object(&app, request, deadline).await?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
@@ -57,7 +57,7 @@ pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiRe
     }
     // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
-    caller.check_prefix(Verb::Write, namespace, covered.as_bytes())?;
+    caller.check_prefix("cache.invalidate", KeyAccess::WRITE, namespace, covered.as_bytes())?;
     let tags = Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))?;
     let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));
     let prefix = prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into()));

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use axum::extract::{Request, State};
+use axum::http::Method;
 use axum::http::request::Parts;
+use quorate_auth::KeyAccess;
 use quorate_base::key::Key;
 use quorate_base::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_cluster::ClusterNode;
@@ -76,7 +78,12 @@ impl LockRequest {
         let name =
             name.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "the lock name is not valid UTF-8"))?;
         let key = lock_key(namespace, name.as_bytes())?;
-        auth::caller(node, &parts.extensions)?.check_key(auth::verb(&parts.method), &key)?;
+        let (command, access) = match parts.method {
+            Method::PUT => ("lock.acquire", KeyAccess::WRITE),
+            Method::DELETE => ("lock.release", KeyAccess::WRITE),
+            _ => ("get", KeyAccess::READ),
+        };
+        auth::caller(&parts.extensions)?.check_key(command, access, &key)?;
         Ok(Self { key, name, query })
     }
 

@@ -2,10 +2,10 @@
 //! node, and a restart resets it to the configured value. `/v1/cluster/slow` merges the slow logs of all nodes.
 
 use axum::extract::{Request, State};
+use quorate_auth::Caller;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::log_filter::LogFilterError;
 use quorate_common::trace::{LoggedKey, SlowLogEntry, SlowRequest, log_filter};
-use quorate_net::auth::{Caller, Verb};
 use serde::{Deserialize, Serialize};
 
 use super::operations::AdminRequest;
@@ -81,7 +81,7 @@ pub(crate) struct ClusterSlowView {
 
 pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
-    let caller = auth::caller(&app.node, request.extensions())?;
+    let caller = auth::caller(request.extensions())?;
     let log = app.node.slow_log();
     let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
     json(&SlowView { from_ms, total: log.total(), slow: entries_for(&caller, log.last(log.len())) })
@@ -90,13 +90,13 @@ pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> 
 pub(crate) async fn show_cluster_slow(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     AdminRequest::parse(&parts.uri, &[])?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let caller = auth::caller(&parts.extensions)?;
     let (requests, unreachable) = app.node.cluster_slow_log().await?;
     json(&ClusterSlowView { slow: entries_for(&caller, requests), unreachable })
 }
 
 /// Returns the entries with the keys that the caller may read. The `admin` permission alone allows none.
 fn entries_for(caller: &Caller, requests: Vec<SlowRequest>) -> Vec<SlowLogEntry> {
-    let may_read = |key: &LoggedKey| caller.check_prefix(Verb::Read, key.namespace, &key.prefix).is_ok();
+    let may_read = |key: &LoggedKey| caller.may_read_all(key.namespace, &key.prefix);
     requests.into_iter().map(|request| request.into_entry(may_read)).collect()
 }

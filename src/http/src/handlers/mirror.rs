@@ -7,9 +7,9 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_auth::{KeyAccess, Right};
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::Verb;
 use quorate_node::errors::invalid_value;
 use quorate_node::{
     KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,
@@ -74,7 +74,7 @@ pub(crate) struct MergedView {
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
+    parse_namespace_request(&app, &request, KeyAccess::READ, &QUERY)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
@@ -83,7 +83,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
+    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::READ, &QUERY)?;
     let only_gone = query.flag("gone")?;
     let requested: StatesRequest = request_body::read_object(&app, request, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
@@ -128,7 +128,7 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 }
 
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Write, &QUERY)?;
+    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::WRITE, &QUERY)?;
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
     let counts = if is_mirrored_part(&body) {
@@ -139,21 +139,21 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 
-/// Parses the namespace, query and deadline of a request, and checks that the caller has permission `verb` on
-/// the whole namespace.
+/// Parses the namespace, query and deadline of a request, and checks that the caller may replicate it, and has this access to
+/// all of its keys.
 pub(crate) fn parse_namespace_request(
     app: &AppState,
     request: &Request,
-    verb: Verb,
+    access: KeyAccess,
     known: &[&'static str],
 ) -> Result<(String, Query, Instant)> {
     let name = namespace_name(request)?;
     let query = Query::parse(request.uri().query(), known)?;
     let deadline = query.deadline()?;
-    let caller = auth::caller(&app.node, request.extensions())?;
+    let caller = auth::caller(request.extensions())?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
-    caller.check_prefix(verb, namespace, b"")?;
-    caller.check_cluster(Verb::Admin).or_else(|_| caller.check_prefix(Verb::Replicate, namespace, b""))?;
+    caller.check_prefix(if access.writes { "restore" } else { "dump" }, access, namespace, b"")?;
+    caller.check_right(Right::Replicate)?;
     app.node.namespace(&name)?;
     Ok((name, query, deadline))
 }

@@ -45,7 +45,7 @@ async fn execute(
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     idempotency::reject_idempotency_key(&parts.headers)?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
     let commands = parse(body)?;

@@ -8,9 +8,9 @@ use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
+use quorate_auth::KeyAccess;
 use quorate_base::blocking;
 use quorate_common::error::{Error, Result};
-use quorate_net::auth::Verb;
 use quorate_node::{Consistency, Scan, ScanPage, Scope};
 use serde::Serialize;
 
@@ -47,8 +47,9 @@ pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiR
         consistency,
     };
     let prefix = query.get("prefix").unwrap_or_default();
-    auth::caller(&app.node, &parts.extensions)?.check_prefix(
-        Verb::Read,
+    auth::caller(&parts.extensions)?.check_prefix(
+        "scan",
+        KeyAccess::READ,
         scan.namespace,
         prefix.as_bytes(),
     )?;

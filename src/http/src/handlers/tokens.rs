@@ -1,17 +1,18 @@
-//! `/v1/tokens`: management of access tokens and their permissions.
+//! `/v1/tokens`: creates tokens, which are users with a generated password, and lists and deletes users of any kind.
 
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use quorate_auth::User;
 use quorate_common::api_types::TokenView;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::Token;
 use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 
 use super::operations::{AdminRequest, text_segment};
+use crate::middleware::auth;
 use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, request_body};
@@ -24,8 +25,7 @@ const ID_SEGMENT: usize = 2;
 #[serde(deny_unknown_fields)]
 pub(crate) struct TokenBody {
     name: String,
-    user: Option<String>,
-    /// The rules, such as `read,write on default prefix user:`, `publish,subscribe on channels news.*`, `admin` or `metrics`.
+    /// The rules of `ACL SETUSER`, such as `~user:* &* +@all -@admin db=default`, `admin` or `metrics`.
     allow: Vec<String>,
     expires_in_ms: Option<u64>,
     /// Rate limit in operations per second, enforced per node. Over HTTP, each request counts as one
@@ -60,31 +60,35 @@ pub(crate) struct TokenDeleted {
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let tokens = admin.with_deadline(app.node.tokens().list()).await?;
-    json(&Tokens { tokens: tokens.iter().map(view).collect() })
+    let users = admin.with_deadline(app.node.users().list()).await?;
+    json(&Tokens { tokens: users.stored().map(view).collect() })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
-    let tokens = admin.with_deadline(app.node.tokens().list()).await?;
-    let token = tokens.iter().find(|token| token.id == id).ok_or_else(unknown)?;
+    let users = admin.with_deadline(app.node.users().list()).await?;
+    let token = users.stored().find(|user| id_of(user) == id).ok_or_else(unknown)?;
     json(&view(token))
 }
 
 pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let TokenBody { name, user, allow, expires_in_ms, operations_per_second } =
+    let caller = auth::caller(request.extensions())?;
+    let TokenBody { name, allow, expires_in_ms, operations_per_second } =
         request_body::read_object(&app, request, admin.deadline).await?;
     let expires_in = expires_in_ms.map(Duration::from_millis);
-    let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
-    let (token, secret) = admin.with_deadline(app.node.tokens().create(request)).await?;
+    let request = TokenRequest { name, allow, expires_in, operations_per_second };
+    let (token, secret) = admin.with_deadline(app.node.users().create_token(&caller, request)).await?;
     let created = TokenCreated { view: view(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
-    admin.with_deadline(app.node.tokens().delete(&id)).await?;
+    let caller = auth::caller(request.extensions())?;
+    if admin.with_deadline(app.node.users().delete(&caller, |user| id_of(user) == id)).await? == 0 {
+        return Err(unknown().into());
+    }
     json(&TokenDeleted { deleted: true, id })
 }
 
@@ -96,8 +100,12 @@ fn unknown() -> Error {
     Error::not_applied(ErrorKind::UnknownToken, "unknown token id")
 }
 
-fn view(token: &Token) -> TokenView {
-    let Token { id, name, user, created_ms, expires_ms, operations_per_second, .. } = token.clone();
-    let allow = token.allow.iter().map(ToString::to_string).collect();
-    TokenView { id, name, user, allow, created_ms, expires_ms, operations_per_second }
+fn id_of(user: &User) -> String {
+    format!("{:016x}", user.id())
+}
+
+fn view(user: &User) -> TokenView {
+    let User { created_ms, expires_ms, operations_per_second, .. } = *user;
+    let (id, name, allow) = (id_of(user), user.name().to_owned(), user.permissions());
+    TokenView { id, name, allow, created_ms, expires_ms, operations_per_second }
 }

@@ -7,9 +7,9 @@
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use quorate_auth::Caller;
 use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::Caller;
 use quorate_node::WriteOk;
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["timeout"])?;
     let deadline = query.deadline()?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
     let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;

@@ -12,10 +12,10 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_auth::{Caller, KeyAccess, Now};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::{Caller, Now, Verb};
 use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::command::Invalidation;
@@ -110,15 +110,15 @@ struct WatchStream {
     ends: Option<Instant>,
 }
 
-/// Starts an event stream. It ends when the node stops or the token becomes invalid.
+/// Starts an event stream. It ends when the node stops or the user changes.
 pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiResult {
     let received_at = Instant::now();
     let (parts, _) = request.into_parts();
     let WatchRequest { namespace, watch, cursor, duration: within, deadline } = parse(&app.node, &parts)?;
-    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let caller = auth::caller(&parts.extensions)?;
     match &watch.key {
-        Some(key) => caller.check_key(Verb::Read, key)?,
-        None => caller.check_prefix(Verb::Read, namespace, &watch.prefix)?,
+        Some(key) => caller.check_key("get", KeyAccess::READ, key)?,
+        None => caller.check_prefix("get", KeyAccess::READ, namespace, &watch.prefix)?,
     }
     // The stream would end at once, and the client would reconnect to this node instead of trying another.
     if app.node.storage().is_draining() {
@@ -190,10 +190,16 @@ impl WatchStream {
         }
     }
 
-    fn is_permitted(&self) -> bool {
-        let Caller::Granted(grant) = &self.caller else { return true };
-        let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
-        self.node.authenticator().recheck(grant, now).is_ok()
+    /// After any change of the user the stream ends, so that the client is checked anew when it resumes.
+    fn is_permitted(&mut self) -> bool {
+        let authenticator = self.node.authenticator();
+        let Ok(fresh) = authenticator.refresh(&self.caller) else { return false };
+        let caller = fresh.as_ref().unwrap_or(&self.caller);
+        let now = || Now::at(clock::wall_ms(), clock::boot_ms());
+        let is_permitted = fresh.as_ref().is_none_or(|fresh| **fresh == *self.caller)
+            && authenticator.recheck(caller, now).is_ok();
+        self.caller = caller.clone();
+        is_permitted
     }
 }
 

@@ -2,8 +2,8 @@
 //! read.
 //!
 //! [`ENDPOINTS`] lists the permission that each endpoint requires; unlisted endpoints require `admin`.
-//! Per-key permissions are checked by the handlers, which extract the keys from the path or the body. The
-//! middleware is installed only if authentication is enabled.
+//! Per-key permissions are checked by the handlers, which extract the keys from the path or the body. A request
+//! without credentials has the user `default`, if that needs no password.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use quorate_auth::acl_log::Denial;
+use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::admission::Ticket;
-use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
 use quorate_util::clock;
 
 use crate::AppState;
-
-/// The scheme of the `Authorization` header (RFC 6750).
-const BEARER: &str = "bearer";
 
 /// The permission that an endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum RouteAccess {
     Metrics,
     /// The endpoint requires the `admin` permission.
     Admin,
-    /// Requires `read` or `write` permission on the keys in the path, query or body.
+    /// Requires the permissions of the equivalent Redis commands, for the keys in the path, query or body.
     Keys,
 }
 
@@ -103,17 +103,20 @@ pub const ENDPOINTS: &[Endpoint] = &[
     ("/metrics", &["GET", "HEAD"], RouteAccess::Metrics),
 ];
 
-/// The client's IP address. The listener adds it to a request only if authentication is enabled.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RemoteAddr(pub(crate) IpAddr);
+/// The connection of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Remote {
+    pub(crate) ip: IpAddr,
+    pub(crate) ticket: Arc<Ticket>,
+}
 
 pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
     let authenticator = app.node.authenticator();
     match authorize(&app.node, &request) {
         Ok(caller) => {
             if let Some(caller) = caller {
-                if let Some(ticket) = request.extensions().get::<Arc<Ticket>>()
-                    && let Err(refusal) = ticket.authenticate(&caller)
+                if let Some(remote) = request.extensions().get::<Remote>()
+                    && let Err(refusal) = remote.ticket.authenticate(&caller.connection_share())
                 {
                     let error = Error::not_applied(ErrorKind::QueueFull, refusal.to_string());
                     return ([(header::CONNECTION, "close")], crate::problem::ApiError::from(error))
@@ -134,51 +137,51 @@ pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request
 
 fn forbidden(response: &Response) -> Option<Denied> {
     let error = response.extensions().get::<Error>()?;
-    (error.kind == ErrorKind::Forbidden).then_some(Denied::Forbidden(""))
+    (error.kind == ErrorKind::Forbidden).then_some(Denied::Forbidden("".into()))
 }
 
 /// Authenticates and authorises the caller. Returns `None` if the endpoint is public and the request has no
-/// valid token.
+/// valid credentials.
 fn authorize(node: &ClusterNode, request: &Request) -> Result<Option<Caller>, Denied> {
     let access = required_access(request.uri().path(), request.method());
-    let open = match access {
-        RouteAccess::Open | RouteAccess::Health => true,
-        RouteAccess::Metrics => node.config().metrics_open,
-        RouteAccess::Admin | RouteAccess::Keys => false,
-    };
-    let Some(credential) = credential(request.headers()) else {
-        return if open { Ok(None) } else { Err(Denied::Missing) };
-    };
-    let from =
-        request.extensions().get::<RemoteAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
-    let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
-    let authenticator = node.authenticator();
-    let authenticated = match access {
-        RouteAccess::Metrics => authenticator.authenticate_for_metrics(credential, from, now),
-        _ => authenticator.authenticate(credential, from, now),
-    };
-    let authenticated = authenticated.map(Caller::Granted);
-    if open {
+    let authenticated = authenticate(node, request, access);
+    match access {
         // A health probe with an invalid token must not consider the node dead.
-        return Ok(authenticated.ok());
+        RouteAccess::Open | RouteAccess::Health => return Ok(authenticated.ok()),
+        RouteAccess::Metrics if node.config().metrics_open => return Ok(authenticated.ok()),
+        RouteAccess::Metrics | RouteAccess::Admin | RouteAccess::Keys => {}
     }
     let caller = authenticated?;
     match access {
-        RouteAccess::Admin => caller.check_cluster(Verb::Admin)?,
-        RouteAccess::Metrics => caller.check_cluster(Verb::Metrics)?,
-        // `PUBLISH` needs no permission for any key.
-        RouteAccess::Keys if request.uri().path().starts_with("/v1/redis") => {
-            caller.check_any_channel().or_else(|_| caller.check_any_key())?;
-        }
-        RouteAccess::Keys => caller.check_any_key()?,
-        RouteAccess::Open | RouteAccess::Health => {}
+        RouteAccess::Admin => caller.check_right(Right::Admin)?,
+        RouteAccess::Metrics => caller.check_right(Right::Metrics)?,
+        // A Redis command such as `PUBLISH` needs no permission for any key.
+        RouteAccess::Keys if !request.uri().path().starts_with("/v1/redis") => caller.check_any_key()?,
+        RouteAccess::Keys | RouteAccess::Open | RouteAccess::Health => {}
     }
-    if let (RouteAccess::Keys, Caller::Granted(grant)) = (access, &caller) {
-        let now_ns = clock::boot_ns();
-        authenticator.check_rate(grant, now_ns)?;
-        authenticator.spend(grant, 1, now_ns);
+    if access == RouteAccess::Keys {
+        node.authenticator().check_rate(&caller, clock::boot_ns)?;
+        node.authenticator().spend(&caller, 1, clock::boot_ns);
     }
     Ok(Some(caller))
+}
+
+fn authenticate(node: &ClusterNode, request: &Request, access: RouteAccess) -> Result<Caller, Denied> {
+    let authenticator = node.authenticator();
+    let now = Now {
+        accepts_stale_users: access == RouteAccess::Metrics,
+        ..Now::at(clock::wall_ms(), clock::boot_ms())
+    };
+    let Some(Credentials { user, password }) = credentials(request.headers()) else {
+        return authenticator.anonymous(now);
+    };
+    let from = request.extensions().get::<Remote>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.ip);
+    let result = authenticator.authenticate(user.as_deref(), &password, from, now);
+    if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {
+        let denial = Denial::new("auth", "http", b"AUTH", user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()));
+        authenticator.log().record(denial, &format!("addr={from}"), now.wall_ms);
+    }
+    result
 }
 
 /// Returns the permission an endpoint needs: `admin` if unlisted, so none is public by accident.
@@ -202,30 +205,39 @@ fn matches_pattern(pattern: &str, path: &str) -> bool {
     parts.next().is_none()
 }
 
-/// Returns the request's bearer token. Other authentication schemes are ignored.
-fn credential(headers: &HeaderMap) -> Option<&[u8]> {
-    let value = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let (scheme, token) = value.split_at_checked(BEARER.len())?;
-    let token = token.strip_prefix(b" ").filter(|_| scheme.eq_ignore_ascii_case(BEARER.as_bytes()))?;
-    Some(token.trim_ascii())
+/// The content of an `Authorization` header. It includes a secret, so this type does not implement `Debug`.
+struct Credentials {
+    user: Option<Vec<u8>>,
+    password: Vec<u8>,
 }
 
-/// Returns the request's caller. Fails if authentication is on and the middleware set none.
-pub(crate) fn caller(node: &ClusterNode, extensions: &Extensions) -> Result<Caller> {
-    if !node.authenticator().is_enabled() {
-        return Ok(Caller::Trusted);
+/// Returns a bearer token (RFC 6750), which is what `AUTH` takes without a user, or a user and a password (RFC 7617).
+/// Other schemes are ignored.
+fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+    let value = headers.get(header::AUTHORIZATION)?.as_bytes();
+    let (scheme, text) = value.split_at(value.iter().position(|byte| *byte == b' ')?);
+    if scheme.eq_ignore_ascii_case(b"bearer") {
+        return Some(Credentials { user: None, password: text.trim_ascii().to_vec() });
     }
+    let decoded =
+        BASE64_STANDARD.decode(text.trim_ascii()).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic"))?;
+    let (user, password) = decoded.split_at(decoded.iter().position(|byte| *byte == b':')?);
+    Some(Credentials { user: (!user.is_empty()).then(|| user.to_vec()), password: password[1..].to_vec() })
+}
+
+/// Returns the request's caller. Fails if the middleware set none.
+pub(crate) fn caller(extensions: &Extensions) -> Result<Caller> {
     extensions.get::<Caller>().cloned().ok_or_else(|| Denied::Missing.into())
 }
 
 /// Checks that the caller may see the details of the node's health.
-pub(crate) fn authorize_health_details(node: &ClusterNode, extensions: &Extensions) -> Result<()> {
-    let caller = caller(node, extensions).map_err(Error::without_outcome)?;
-    Ok(caller.check_cluster(Verb::Admin).or_else(|_| caller.check_cluster(Verb::Metrics))?)
+pub(crate) fn authorize_health_details(extensions: &Extensions) -> Result<()> {
+    let caller = caller(extensions).map_err(Error::without_outcome)?;
+    Ok(caller.check_right(Right::Admin).or_else(|_| caller.check_right(Right::Metrics))?)
 }
 
-pub(crate) fn verb(method: &Method) -> Verb {
-    if matches!(*method, Method::GET | Method::HEAD) { Verb::Read } else { Verb::Write }
+pub(crate) fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! The keys of the meta group: the cluster metadata, namespaces, tokens, scripts and function libraries.
+//! The keys of the meta group: the cluster metadata, namespaces, users, scripts and function libraries.
 
 pub mod functions;
 pub mod namespaces;
 pub(crate) mod scripts;
 pub mod store;
-pub mod tokens;
+pub mod users;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_auth::{Selector, User};
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -19,7 +20,7 @@ use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::meta_group::functions::Functions;
 use crate::meta_group::store::{MetadataChange, MetadataStore};
-use crate::meta_group::tokens::Tokens;
+use crate::meta_group::users::Users;
 use crate::metadata::ClusterMetadata;
 use crate::routing::{KeyCount, Requests};
 
@@ -29,7 +30,7 @@ const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as Names
 pub struct Namespaces {
     requests: Arc<Requests>,
     metadata: Arc<MetadataStore>,
-    tokens: Arc<Tokens>,
+    users: Arc<Users>,
     functions: Arc<Functions>,
 }
 
@@ -41,10 +42,10 @@ impl Namespaces {
     pub(crate) fn new(
         requests: Arc<Requests>,
         metadata: Arc<MetadataStore>,
-        tokens: Arc<Tokens>,
+        users: Arc<Users>,
         functions: Arc<Functions>,
     ) -> Self {
-        Self { requests, metadata, tokens, functions }
+        Self { requests, metadata, users, functions }
     }
 
     /// Returns the namespaces that have a name, settings or keys.
@@ -114,7 +115,7 @@ impl Namespaces {
             return Err(invalid_value("the namespace `default` always exists"));
         }
         if id < NUMBERED_NAMESPACES && metadata.namespace_name(id).is_some() {
-            self.check_no_token_refers_to(id).await?;
+            self.check_no_user_refers_to(id).await?;
         }
         self.requests.flush(Some(id), Scope::All, deadline).await?;
         let removed = self.metadata.modify(|metadata| {
@@ -140,16 +141,18 @@ impl Namespaces {
     }
 
     /// A database outlives its name and can be used again, so a remaining rule would cover the next user's keys.
-    async fn check_no_token_refers_to(&self, id: NamespaceId) -> Result<()> {
-        let tokens = self.tokens.list().await.map_err(nothing_written)?;
-        let referring = tokens.iter().filter(|token| token.allow.iter().any(|rule| rule.refers_to(id)));
-        let names: Vec<&str> = referring.map(|token| token.name.as_str()).collect();
+    async fn check_no_user_refers_to(&self, id: NamespaceId) -> Result<()> {
+        let registry = self.users.list().await.map_err(nothing_written)?;
+        let refers =
+            |selector: &Selector| selector.namespaces().is_some_and(|mut all| all.any(|other| other == id));
+        let names: Vec<&str> =
+            registry.stored().filter(|user| user.any_selector(refers)).map(User::name).collect();
         if names.is_empty() {
             return Ok(());
         }
         Err(conflict(format!(
-            "database {id} can be used again after the namespace is deleted, and these tokens would keep \
-             access to it: {}; revoke them first",
+            "database {id} can be used again after the namespace is deleted, and these users would keep \
+             access to it: {}; delete or change them first",
             names.join(", ")
         )))
     }

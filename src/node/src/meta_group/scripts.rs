@@ -11,8 +11,8 @@ use quorate_state::collection::{Collection, CollectionCall, CollectionCommand};
 use quorate_state::command::{Command, Condition, Content, Expiry, Flush, OnCollection, Reply, Set, Txn};
 
 use crate::limits::{
-    SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_TOKEN_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
-    SCRIPTS_PER_TOKEN_MAX,
+    SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_USER_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
+    SCRIPTS_PER_USER_MAX,
 };
 use crate::meta_group::store::MetadataStore;
 use crate::metadata::META_GROUP;
@@ -44,8 +44,8 @@ impl Scripts {
         Ok(self.metadata.read_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
-    /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `token`, unless that ID is empty.
-    pub async fn load(&self, sha: &str, code: Bytes, token: &str) -> Result<()> {
+    /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `user`, unless that ID is empty.
+    pub async fn load(&self, sha: &str, code: Bytes, user: &str) -> Result<()> {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
         if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
@@ -58,12 +58,12 @@ impl Scripts {
         let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
         let bytes = code.len();
         let set = Command::Set(Set { key, value: code, content, expiry, condition });
-        if token.is_empty() {
+        if user.is_empty() {
             return self.metadata.execute(set).await.map(drop);
         }
         let _loading = self.loading.lock().await;
         for _ in 0..SCRIPT_LOAD_ATTEMPTS_MAX {
-            let mut txn = self.charge(token, sha, bytes).await?;
+            let mut txn = self.charge(user, sha, bytes).await?;
             txn.commands.push(set.clone());
             if matches!(self.metadata.execute(Command::Txn(txn)).await?, Reply::Many(_)) {
                 return Ok(());
@@ -71,14 +71,14 @@ impl Scripts {
         }
         Err(Error::not_applied(
             ErrorKind::Timeout,
-            "other nodes kept loading scripts with this token; try again",
+            "other nodes kept loading scripts with this user; try again",
         ))
     }
 
-    /// Returns the transaction that adds a script to a token's ledger: a hash with the size of each of its scripts, whose
+    /// Returns the transaction that adds a script to a user's ledger: a hash with the size of each of its scripts, whose
     /// fields expire with them.
-    async fn charge(&self, token: &str, sha: &str, bytes: usize) -> Result<Txn> {
-        let ledger = key(&format!("token:{token}"))?;
+    async fn charge(&self, user: &str, sha: &str, bytes: usize) -> Result<Txn> {
+        let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;
         let (mut count, mut total, mut is_new) = (1, bytes as u64, true);
         if let Some(Content::Collection(Collection::Hash(sizes))) = entry.as_ref().map(|entry| &entry.content)
@@ -90,10 +90,10 @@ impl Scripts {
                 .filter_map(|(_, size)| Some(u64::from_le_bytes(*size.first_chunk()?)))
                 .sum::<u64>();
         }
-        if is_new && (count > SCRIPTS_PER_TOKEN_MAX || total > SCRIPTS_BYTES_PER_TOKEN_MAX) {
+        if is_new && (count > SCRIPTS_PER_USER_MAX || total > SCRIPTS_BYTES_PER_USER_MAX) {
             let detail = format!(
-                "this token's share of the script cache is full: the limits are {SCRIPTS_PER_TOKEN_MAX} scripts and \
-                 {SCRIPTS_BYTES_PER_TOKEN_MAX} bytes; use EVAL, or free it with SCRIPT FLUSH"
+                "this user's share of the script cache is full: the limits are {SCRIPTS_PER_USER_MAX} scripts and \
+                 {SCRIPTS_BYTES_PER_USER_MAX} bytes; use EVAL, or free it with SCRIPT FLUSH"
             );
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }

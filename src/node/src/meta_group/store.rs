@@ -28,10 +28,10 @@ fn key() -> Key {
     Key::new(SYSTEM, b"cluster").expect("the key has a valid length")
 }
 
-/// Returns the key of the access tokens. They are stored apart from the cluster metadata because they change
+/// Returns the key of the users. They are stored apart from the cluster metadata because they change
 /// independently and must not be displayed.
-pub(super) fn tokens_key() -> Key {
-    Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
+pub(super) fn users_key() -> Key {
+    Key::new(SYSTEM, b"users").expect("the key has a valid length")
 }
 
 /// Returns the key of the function libraries.
@@ -158,11 +158,11 @@ impl MetadataStore {
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the
-    /// metadata. The stored token registry is passed to `on_tokens` whenever the replica changes. `on_metadata` gets each
+    /// metadata. The stored user registry is passed to `on_users` whenever the replica changes. `on_metadata` gets each
     /// version before anything else can see it.
     pub async fn follow(
         self: Arc<Self>,
-        on_tokens: impl Fn(Option<Lookup>),
+        on_users: impl Fn(Option<Lookup>),
         on_metadata: impl Fn(&ClusterMetadata),
     ) {
         let mut seen = 0;
@@ -171,9 +171,9 @@ impl MetadataStore {
                 tokio::time::sleep(META_POLL).await;
                 continue;
             };
-            let mut found = meta.reads().read_stale(&query_keys([key(), tokens_key()])).into_lookups();
-            let (metadata, tokens) = (found.next(), found.next());
-            on_tokens(tokens);
+            let mut found = meta.reads().read_stale(&query_keys([key(), users_key()])).into_lookups();
+            let (metadata, users) = (found.next(), found.next());
+            on_users(users);
             if let Some(Lookup::Hit(entry)) = metadata
                 && entry.version != seen
             {

@@ -10,11 +10,11 @@ use broadcast::Broadcasts;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use quorate_auth::Caller;
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::Caller;
 use quorate_net::transport::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 

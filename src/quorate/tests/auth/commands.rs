@@ -11,11 +11,12 @@ use crate::support::{AuthCluster, Redis};
 enum Permission {
     /// No token.
     Public,
-    /// Any valid token.
-    AnyToken,
+    /// Only a rule for the command.
+    Command,
+    /// A rule for the command, which is in the category `@admin`.
     Admin,
-    /// A rule for some key or channel.
-    Scripting,
+    /// Write access to all keys.
+    WriteAll,
     /// A rule for the channel `x`.
     Channel,
     /// Read access to its keys, which start with `k:`.
@@ -38,44 +39,46 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Public, "hello 3 AUTH default"),
     (Permission::Public, "quit"),
     (Permission::Public, "reset"),
-    (Permission::AnyToken, "acl whoami"),
-    (Permission::AnyToken, "acl cat"),
-    (Permission::AnyToken, "asking"),
-    (Permission::AnyToken, "client id"),
-    (Permission::AnyToken, "client setname x"),
-    (Permission::AnyToken, "client info"),
-    (Permission::AnyToken, "cluster info"),
-    (Permission::AnyToken, "command count"),
-    (Permission::AnyToken, "config get maxclients"),
-    (Permission::AnyToken, "discard"),
-    (Permission::AnyToken, "echo x"),
-    (Permission::Scripting, "eval return(1) 0"),
-    (Permission::Scripting, "eval_ro return(1) 0"),
-    (Permission::Scripting, "evalsha 0000000000000000000000000000000000000000 0"),
-    (Permission::Scripting, "evalsha_ro 0000000000000000000000000000000000000000 0"),
-    (Permission::AnyToken, "exec"),
-    (Permission::Scripting, "fcall f 0"),
-    (Permission::Scripting, "fcall_ro f 0"),
-    (Permission::Admin, "function delete x"),
-    (Permission::Admin, "function flush"),
-    (Permission::Admin, "function load x"),
-    (Permission::Admin, "function restore x"),
-    (Permission::AnyToken, "info"),
-    (Permission::AnyToken, "multi"),
-    (Permission::AnyToken, "object help"),
-    (Permission::AnyToken, "ping"),
-    (Permission::AnyToken, "readonly"),
-    (Permission::AnyToken, "readwrite"),
-    (Permission::Scripting, "script exists x"),
-    (Permission::Admin, "script flush"),
+    (Permission::Command, "acl whoami"),
+    (Permission::Command, "acl cat"),
+    (Permission::Command, "asking"),
+    (Permission::Command, "client id"),
+    (Permission::Command, "client setname x"),
+    (Permission::Command, "client info"),
+    (Permission::Command, "cluster info"),
+    (Permission::Command, "command count"),
+    (Permission::Admin, "config get maxclients"),
+    (Permission::Command, "discard"),
+    (Permission::Command, "echo x"),
+    (Permission::Command, "eval return(1) 0"),
+    (Permission::Command, "eval_ro return(1) 0"),
+    (Permission::Command, "evalsha 0000000000000000000000000000000000000000 0"),
+    (Permission::Command, "evalsha_ro 0000000000000000000000000000000000000000 0"),
+    (Permission::Command, "exec"),
+    (Permission::Command, "fcall f 0"),
+    (Permission::Command, "fcall_ro f 0"),
+    (Permission::Command, "function delete x"),
+    (Permission::Command, "function flush"),
+    (Permission::Command, "function load x"),
+    (Permission::Command, "function restore x"),
+    (Permission::Command, "info"),
+    (Permission::Command, "multi"),
+    (Permission::Command, "object help"),
+    (Permission::Command, "ping"),
+    (Permission::Command, "readonly"),
+    (Permission::Command, "readwrite"),
+    (Permission::Command, "script exists x"),
+    (Permission::Command, "script flush"),
     (Permission::Admin, "client unblock 9999"),
-    (Permission::AnyToken, "role"),
-    (Permission::AnyToken, "sentinel masters"),
-    (Permission::AnyToken, "select 0"),
-    (Permission::AnyToken, "time"),
-    (Permission::AnyToken, "unwatch"),
-    (Permission::AnyToken, "wait 0 0"),
-    (Permission::AnyToken, "waitaof 0 0 0"),
+    (Permission::Admin, "role"),
+    (Permission::Command, "sentinel masters"),
+    (Permission::Command, "select 0"),
+    (Permission::Command, "time"),
+    (Permission::Command, "unwatch"),
+    (Permission::Command, "wait 0 0"),
+    (Permission::Command, "waitaof 0 0 0"),
+    (Permission::Admin, "acl list"),
+    (Permission::Admin, "acl setuser x"),
     (Permission::Admin, "client list"),
     (Permission::Admin, "slowlog len"),
     (Permission::Admin, "monitor"),
@@ -83,8 +86,8 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Admin, "config set hz 1"),
     (Permission::Admin, "config resetstat"),
     (Permission::Admin, "debug sleep 0"),
-    (Permission::Admin, "flushall"),
-    (Permission::Admin, "flushdb"),
+    (Permission::AnyNamespace, "flushall"),
+    (Permission::WriteAll, "flushdb"),
     (Permission::Read, "bitcount k:1"),
     (Permission::Read, "bitpos k:1 1"),
     (Permission::Read, "exists k:1"),
@@ -136,6 +139,7 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Write, "setnx k:1 x"),
     (Permission::Write, "setrange k:1 0 x"),
     (Permission::Write, "unlink k:1"),
+    (Permission::Write, "restore k:b 0 x"),
     (Permission::ReadWrite, "copy k:{1}1 k:{1}2"),
     (Permission::ReadWrite, "decr k:9"),
     (Permission::ReadWrite, "decrby k:9 1"),
@@ -167,7 +171,7 @@ const COMMANDS: &[(Permission, &str)] = &[
 
 /// More examples, for collections and Pub/Sub, separated by `; `.
 const MORE: [(Permission, &str); 4] = [
-    (Permission::AnyToken, "memory help; pubsub help; punsubscribe x; sunsubscribe x; unsubscribe x"),
+    (Permission::Command, "memory help; pubsub help; punsubscribe x; sunsubscribe x; unsubscribe x"),
     (Permission::Channel, "psubscribe x; publish x y; spublish x y; ssubscribe x; subscribe x"),
     (
         Permission::Read,
@@ -182,7 +186,7 @@ const MORE: [(Permission, &str); 4] = [
          geosearch k:g frommember a byradius 1 m; georadius k:g 1 1 1 m; georadius_ro k:g 1 1 1 m; georadiusbymember k:g a 1 m; \
          georadiusbymember_ro k:g a 1 m; pfcount k:p; \
          httl k:h fields 1 a; hpttl k:h fields 1 a; hexpiretime k:h fields 1 a; hpexpiretime k:h fields 1 a; \
-         bitfield k:b get u8 0; bitfield_ro k:b get u8 0; dump k:b; restore k:b 0 x",
+         bitfield k:b get u8 0; bitfield_ro k:b get u8 0; dump k:b",
     ),
     (
         Permission::ReadWrite,
@@ -209,36 +213,37 @@ fn commands() -> impl Iterator<Item = (Permission, &'static str)> {
     COMMANDS.iter().copied().chain(more)
 }
 
-/// Returns a set of rules that grants a permission, and individual rules that do not.
-fn rules(permission: Permission) -> (&'static [&'static str], &'static [&'static str]) {
-    match permission {
-        Permission::Public | Permission::AnyToken => (&["metrics"], &[]),
-        Permission::Scripting => (&["read on default prefix k:"], &["metrics", "admin"]),
-        Permission::Channel => (
-            &["publish,subscribe on channels x"],
-            &["publish,subscribe on channels y*", "read,write on *", "admin"],
-        ),
-        Permission::Admin => (&["admin"], &["read,write on *", "metrics"]),
-        Permission::Read => {
-            (&["read on default prefix k:"], &["write on *", "read on default prefix k:x", "admin"])
+/// The commands that Redis allows with write access alone, because they reveal at most a length, a type or whether something
+/// exists.
+const WITHOUT_READ: &str = "exists geoadd hdel hexists hexpire hexpireat hlen hmset hpersist hpexpire hpexpireat \
+    hset hsetex hsetnx hstrlen linsert llen lpush lpushx lrem lset ltrim memory object \
+    persist pfadd rpush rpushx sadd scard sismember srem strlen touch type watch xack \
+    xackdel xadd xdel xdelex xgroup xlen xsetid xtrim zadd zcard zrem zremrangebylex \
+    zremrangebyrank zremrangebyscore";
+
+/// Returns rules that grant a permission, and other rules that do not.
+fn rules(permission: Permission, name: &str) -> (&'static str, Vec<String>) {
+    let (right, wrong): (_, &[&str]) = match permission {
+        Permission::Public => return ("metrics", Vec::new()),
+        Permission::Command => ("+@all", &[]),
+        Permission::Channel => ("&x +@all", &["&y* ~* +@all"]),
+        Permission::Admin => ("+@admin", &["~* &* +@all -@admin admin"]),
+        Permission::Read => ("%R~k:* +@all db=0", &["%W~* +@all", "~k:x* +@all", "~* +@all db=1"]),
+        Permission::Write => ("%W~k:* +@all db=0", &["%R~* +@all", "~k:x* +@all", "~* +@all db=1"]),
+        Permission::ReadWrite => {
+            ("~k:* +@all db=0", &["%R~* +@all", "%W~* +@all", "~k:x* +@all", "~* +@all db=1"])
         }
-        Permission::Write => {
-            (&["write on default prefix k:"], &["read on *", "write on default prefix k:x", "admin"])
-        }
-        Permission::ReadWrite => (
-            &["read on default prefix k:", "write on default prefix k:"],
-            &["read on *", "write on *", "read,write on default prefix k:x", "admin"],
-        ),
         Permission::AnyNamespace => {
-            (&["read,write on *"], &["read,write on default", "read on *", "write on *", "admin"])
+            ("~* +@all", &["~* +@all db=0", "%R~* +@all", "(~* +@all db=0) (~* +ping db=1)"])
         }
-        Permission::Locks => {
-            (&["write on default prefix lock:"], &["read on *", "write on default prefix k:", "admin"])
-        }
-        Permission::ReadAll => {
-            (&["read on default"], &["read,write on default prefix k:", "write on *", "admin"])
-        }
-    }
+        Permission::Locks => ("%W~lock:* +@all db=0", &["%R~* +@all", "~x +@all", "~* +@all db=1"]),
+        Permission::ReadAll => ("%R~* +@all db=0", &["~k:* +@all", "%W~* +@all", "~* +@all db=1"]),
+        Permission::WriteAll => ("%W~* +@all db=0", &["~k:* +@all", "%R~* +@all", "~* +@all db=1"]),
+    };
+    let needs_read = !WITHOUT_READ.split(' ').any(|other| other == name);
+    let wrong =
+        wrong.iter().filter(|rules| needs_read || !rules.starts_with("%W")).map(|rules| (*rules).to_owned());
+    (right, wrong.chain([format!("~* &* +@all -{name} admin")]).collect())
 }
 
 /// Commands with at least one key outside the prefix `k:`.
@@ -261,6 +266,7 @@ const OUTSIDE_PREFIX: &[&str] = &[
     "unlink k:1 z",
     "object encoding z",
     "set z x GET",
+    "cache.once x append z x",
     "keys k*",
     "scan 0 MATCH k*",
 ];
@@ -290,9 +296,11 @@ async fn every_command_requires_its_permission() {
     let named = names(&secured).await;
     assert_eq!(known.into_keys().collect::<Vec<_>>(), named, "left: this test, right: the server");
 
-    let (mut calls, mut tokens) = ([0; 4], BTreeMap::new());
+    let (mut calls, mut wrongly_allowed) = ([0; 4], Vec::new());
+    let mut root = secured.redis(AuthCluster::root()).await;
+    let (mut tokens, (_, changing)) = (BTreeMap::new(), secured.token("changing", &["admin"]).await);
     for (permission, args) in commands() {
-        let (right, wrong) = rules(permission);
+        let (right, wrong) = rules(permission, args.split(' ').next().unwrap());
         let open = matches!(permission, Permission::Public);
         // Without a token, then after a wrong one.
         let mut redis = unauthenticated(&secured).await;
@@ -305,12 +313,20 @@ async fn every_command_requires_its_permission() {
         calls[0] += 1;
         calls[1] += 1;
         for rule in wrong {
-            let mut redis = secured.redis(&token(&secured, &mut tokens, &[rule]).await).await;
-            let reply = redis.call(args).await;
-            assert!(reply.starts_with("-NOPERM "), "{args} with {rule}: {reply}");
+            let mut redis = if rule.ends_with(" admin") {
+                // Hundreds of users would make each change of the registry slow.
+                let change = format!("ACL SETUSER changing resetkeys resetchannels {rule}");
+                assert_eq!(root.call(&change).await, "+OK");
+                secured.redis(&changing).await
+            } else {
+                secured.redis(&token(&secured, &mut tokens, &[&rule]).await).await
+            };
+            if !redis.call(args).await.starts_with("-NOPERM ") {
+                wrongly_allowed.push(format!("{args} with {rule}"));
+            }
             calls[2] += 1;
         }
-        let token = token(&secured, &mut tokens, right).await;
+        let token = token(&secured, &mut tokens, &[right]).await;
         for token in [token.as_str(), AuthCluster::root()] {
             let mut redis = secured.redis(token).await;
             let reply = redis.call(&with_token(args, token)).await;
@@ -319,6 +335,7 @@ async fn every_command_requires_its_permission() {
             calls[3] += 1;
         }
     }
+    assert!(wrongly_allowed.is_empty(), "{wrongly_allowed:#?}");
     let [none, wrong, other, allowed] = calls;
     report(&format!(
         "commands: {} of {}, {none} calls without a token, {wrong} after a wrong one, {other} with another scope, {allowed} allowed",
@@ -343,7 +360,7 @@ async fn token(secured: &AuthCluster, cache: &mut BTreeMap<Vec<String>, String>,
 #[tokio::test(flavor = "multi_thread")]
 async fn every_key_of_a_command_is_authorised() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("k", &["read,write on default prefix k:"]).await;
+    let (_, token) = secured.token("k", &["~k:* +@all -@admin db=default"]).await;
     let mut redis = secured.redis(&token).await;
     for args in OUTSIDE_PREFIX {
         let reply = redis.call(args).await;

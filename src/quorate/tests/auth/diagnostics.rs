@@ -8,7 +8,7 @@ const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_log_shows_scripts_transactions_and_readable_keys() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("ops", &["admin", "read on default prefix own:"]).await;
+    let (_, token) = secured.token("ops", &["admin %R~own:* +@all db=default"]).await;
     let mut root = secured.redis(AuthCluster::root()).await;
     for command in ["CLIENT SETNAME app", "CONFIG SET slowlog-log-slower-than 0", "MULTI"] {
         assert_eq!(root.call(command).await, "+OK");
@@ -43,14 +43,21 @@ async fn next_command(monitor: &mut Redis) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn monitor_shows_commands_without_secrets_or_unreadable_data() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("ops", &["admin"]).await;
+    let (_, token) = secured.token("ops", &["admin +@all"]).await;
     let mut client = secured.redis(AuthCluster::root()).await;
     let mut root = secured.redis(AuthCluster::root()).await;
     let mut ops = secured.redis(&token).await;
     assert_eq!(root.call("MONITOR").await, "+OK");
     assert_eq!(ops.call("MONITOR").await, "+OK");
     let auth = format!("AUTH {}", AuthCluster::root());
-    for command in ["SET k v", "GET k", "AHTU secret", "CONFIG SET requirepass secret", auth.as_str()] {
+    for command in [
+        "SET k v",
+        "GET k",
+        "AHTU secret",
+        "CONFIG SET requirepass secret",
+        "ACL SETUSER a >secret",
+        auth.as_str(),
+    ] {
         client.call(command).await;
     }
     for expected in [r#""SET" "k" "v""#, r#""GET" "k""#, r#""AUTH" "(redacted)""#] {

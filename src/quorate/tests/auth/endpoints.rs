@@ -51,50 +51,52 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
     let reads = matches!(method, "GET" | "HEAD");
     match access {
         RouteAccess::Open | RouteAccess::Health => (&["metrics"], Vec::new()),
-        RouteAccess::Admin => (&["admin"], vec!["read,write on *", "metrics"]),
-        RouteAccess::Metrics => (&["metrics"], vec!["read,write on *", "admin"]),
+        RouteAccess::Admin => (&["admin"], vec!["~* +@all -@admin", "metrics"]),
+        RouteAccess::Metrics => (&["metrics"], vec!["~* +@all -@admin", "admin"]),
         RouteAccess::Keys
             if matches!(pattern, "/v1/batch" | "/v1/txn") || pattern.starts_with("/v1/redis") =>
         {
-            (&["read,write on default prefix user:"], vec!["read,write on default prefix other:", "admin"])
+            (&["~user:* +@all -@admin db=default"], vec!["~other:* +@all -@admin db=default", "admin"])
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") && (reads || pattern.ends_with("/states")) => {
             let wrong = vec![
-                "write,replicate on *",
-                "read,write on *",
-                "read,replicate on default prefix user:",
+                "%W~* +@all -@admin replicate",
+                "~* +@all -@admin",
+                "%R~user:* +@all -@admin db=default replicate",
                 "admin",
             ];
-            (&["read,replicate on default"], wrong)
+            (&["%R~* +@all -@admin db=default replicate"], wrong)
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") || pattern.starts_with("/v1/import") => {
             let wrong = vec![
-                "read,replicate on *",
-                "read,write on *",
-                "write,replicate on default prefix user:",
+                "%R~* +@all -@admin replicate",
+                "~* +@all -@admin",
+                "%W~user:* +@all -@admin db=default replicate",
                 "admin",
             ];
-            (&["write,replicate on default"], wrong)
+            (&["%W~* +@all -@admin db=default replicate"], wrong)
         }
-        RouteAccess::Keys if pattern.starts_with("/v1/locks") && reads => {
-            (&["read on default prefix lock:"], vec!["write on *", "read on default prefix user:", "admin"])
-        }
-        RouteAccess::Keys if pattern.starts_with("/v1/locks") => {
-            (&["write on default prefix lock:"], vec!["read on *", "write on default prefix user:", "admin"])
-        }
+        RouteAccess::Keys if pattern.starts_with("/v1/locks") && reads => (
+            &["%R~lock:* +@all -@admin db=default"],
+            vec!["%W~* +@all -@admin", "%R~user:* +@all -@admin db=default", "admin"],
+        ),
+        RouteAccess::Keys if pattern.starts_with("/v1/locks") => (
+            &["%W~lock:* +@all -@admin db=default"],
+            vec!["%R~* +@all -@admin", "%W~user:* +@all -@admin db=default", "admin"],
+        ),
         // No prefix covers the empty key.
-        RouteAccess::Keys if pattern.ends_with('/') => (&["read,write on *"], vec!["admin", "metrics"]),
+        RouteAccess::Keys if pattern.ends_with('/') => (&["~* +@all -@admin"], vec!["admin", "metrics"]),
         RouteAccess::Keys if reads => (
-            &["read on default prefix user:"],
-            vec!["write on *", "read on default prefix user:2", "admin", "metrics"],
+            &["%R~user:* +@all -@admin db=default"],
+            vec!["%W~* +@all -@admin", "%R~user:2* +@all -@admin db=default", "admin", "metrics"],
         ),
         // The result of an increment reveals the old value.
         RouteAccess::Keys if method == "PATCH" => {
-            (&["read on *", "write on default prefix user:"], vec!["read on *", "write on *", "admin"])
+            (&["~user:* +@all -@admin db=default"], vec!["%R~* +@all -@admin", "%W~* +@all -@admin", "admin"])
         }
         RouteAccess::Keys => (
-            &["write on default prefix user:"],
-            vec!["read on *", "write on default prefix user:2", "admin", "metrics"],
+            &["%W~user:* +@all -@admin db=default"],
+            vec!["%R~* +@all -@admin", "%W~user:2* +@all -@admin db=default", "admin", "metrics"],
         ),
     }
 }

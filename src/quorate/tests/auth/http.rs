@@ -11,7 +11,7 @@ async fn denial_reports_the_cause_and_not_applied() {
     let missing = secured.call(None, "PUT", "/v1/kv/default/a", r#"{"value":1}"#).await;
     missing.not_applied(401, "unauthenticated");
     assert_eq!(missing.header("www-authenticate"), "Bearer realm=\"quorate\"");
-    let (_, token) = secured.token("reader", &["read on default"]).await;
+    let (_, token) = secured.token("reader", &["%R~* +@all -@admin db=default"]).await;
     let other = secured.call(Some(&token), "PUT", "/v1/kv/default/a", r#"{"value":1}"#).await;
     other.not_applied(403, "forbidden");
     assert!(other.header("www-authenticate").contains("insufficient_scope"));
@@ -25,7 +25,7 @@ async fn denial_reports_the_cause_and_not_applied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn denial_does_not_wait_for_the_body() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("reader", &["read on default"]).await;
+    let (_, token) = secured.token("reader", &["%R~* +@all -@admin db=default"]).await;
     // The body is announced and never comes.
     for (authorization, status) in [(String::new(), 401), (format!("Authorization: Bearer {token}\r\n"), 403)]
     {
@@ -42,7 +42,7 @@ async fn denial_does_not_wait_for_the_body() {
 #[tokio::test(flavor = "multi_thread")]
 async fn scan_requires_a_permitted_prefix() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("users", &["read,write on default prefix user:"]).await;
+    let (_, token) = secured.token("users", &["~user:* +@all -@admin db=default"]).await;
     secured.call(Some(&token), "PUT", "/v1/kv/default/user:1", r#"{"value":1}"#).await.json(201);
     secured.as_root("PUT", "/v1/kv/default/other", r#"{"value":1}"#).await.json(201);
     for prefix in ["user:", "user:1"] {
@@ -59,7 +59,8 @@ async fn scan_requires_a_permitted_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn batch_is_authorised_per_operation_and_transaction_as_a_whole() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["read on default", "write on default prefix a"]).await;
+    let (_, token) =
+        secured.token("t", &["%R~* +@all -@admin db=default", "%W~a* +@all -@admin db=default"]).await;
     let operations = json!({"operations": [
         {"op": "set", "key": "a", "value": 1}, {"op": "set", "key": "b", "value": 1}, {"op": "get", "key": "b"},
     ]});
@@ -77,7 +78,7 @@ async fn batch_is_authorised_per_operation_and_transaction_as_a_whole() {
     secured.as_root("GET", "/v1/kv/default/a%7Ba%7D", "").await.problem(404, "miss");
 
     // Comparisons require read permission.
-    let (_, writer) = secured.token("w", &["write on default"]).await;
+    let (_, writer) = secured.token("w", &["%W~* +@all -@admin db=default"]).await;
     for (compare, status) in [(json!([]), 200), (json!([{"key": "a", "present": true}]), 403)] {
         let txn = json!({"compare": compare, "then": [{"op": "set", "key": "a", "value": 2}]}).to_string();
         assert_eq!(secured.call(Some(&writer), "POST", "/v1/txn", &txn).await.status, status, "{compare}");
@@ -92,7 +93,7 @@ async fn health_is_public_but_details_require_a_token() {
     assert_eq!(secured.call(None, "GET", "/readyz", "").await.status, 200);
     assert_eq!(secured.call(Some("wrong"), "GET", "/readyz", "").await.status, 200);
     secured.call(None, "GET", "/readyz?verbose", "").await.problem(401, "unauthenticated");
-    let (_, token) = secured.token("reader", &["read on default"]).await;
+    let (_, token) = secured.token("reader", &["%R~* +@all -@admin db=default"]).await;
     secured.call(Some(&token), "GET", "/readyz?verbose", "").await.problem(403, "forbidden");
     for rule in ["admin", "metrics"] {
         let (_, token) = secured.token(rule, &[rule]).await;
@@ -110,7 +111,7 @@ async fn failed_logins_are_rate_limited_but_valid_tokens_are_not() {
     })
     .await;
     limited.problem(429, "rate-limited");
-    assert_eq!(limited.header("retry-after"), "1");
+    assert!((1..=10).contains(&limited.header("retry-after").parse::<u32>().unwrap()));
     secured.as_root("GET", "/v1/kv/default/a", "").await.problem(404, "miss");
     secured.call(None, "GET", "/v1/kv/default/a", "").await.problem(401, "unauthenticated");
     let metrics = secured.as_root("GET", "/metrics", "").await;
@@ -119,7 +120,7 @@ async fn failed_logins_are_rate_limited_but_valid_tokens_are_not() {
         let name = format!("quorate_auth_decisions_total{{protocol=\"http\",result=\"{result}\"}} ");
         text.lines().find_map(|line| line.strip_prefix(&name)).and_then(|n| n.parse::<u64>().ok()).unwrap()
     };
-    assert!(value("invalid") >= quorate_net::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
+    assert!(value("invalid") >= quorate_auth::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
     assert_eq!((value("missing"), value("allowed") >= 1), (1, true), "{text}");
     secured.stop().await;
 }
@@ -132,12 +133,12 @@ async fn invalid_token_requests_are_rejected() {
     }
     let bad = [
         json!({"name": "a b", "allow": ["admin"]}),
-        json!({"name": "a", "user": "", "allow": ["admin"]}),
+        json!({"name": "a", "allow": ["admin nopass"]}),
         json!({"name": "a", "allow": []}),
         json!({"name": "a", "allow": ["read"]}),
-        json!({"name": "a", "allow": ["read on nowhere"]}),
+        json!({"name": "a", "allow": ["%R~* +@all -@admin db=nowhere"]}),
         json!({"name": "a", "allow": ["admin"], "expires_in_ms": 0}),
-        json!({"name": "a", "allow": vec!["admin"; 33]}),
+        json!({"name": "a", "allow": (0..1024).map(|number| format!("~{number}")).collect::<Vec<_>>()}),
     ];
     for body in bad {
         secured.as_root("POST", "/v1/tokens", &body.to_string()).await.not_applied(422, "invalid-value");
@@ -153,13 +154,13 @@ async fn invalid_token_requests_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_is_shown_once() {
     let secured = AuthCluster::single().await;
-    let (id, token) = secured.token("app", &["read on default prefix a b", "metrics"]).await;
+    let (id, token) = secured.token("app", &["%R~a?b* -@all +get db=default", "metrics"]).await;
     let secret = secret_of(&token);
     let list = secured.as_root("GET", "/v1/tokens", "").await.json(200);
     let one = secured.as_root("GET", &format!("/v1/tokens/{id}"), "").await.json(200);
     assert_eq!(list["tokens"], json!([one]));
-    assert_eq!(one["allow"], json!(["read on default prefix a b", "metrics"]));
-    assert_eq!((&one["user"], &one["expires_ms"]), (&json!("app"), &json!(null)));
+    assert_eq!(one["allow"], json!(["%R~a?b* resetchannels db=default -@all +get", "metrics"]));
+    assert_eq!((&one["name"], &one["expires_ms"]), (&json!("app"), &json!(null)));
     assert!(one.get("token").is_none() && !list.to_string().contains(secret), "{list}");
     secured.stop().await;
 }
@@ -169,7 +170,7 @@ async fn token_gains_no_access_when_a_namespace_is_deleted() {
     let secured = AuthCluster::single().await;
     secured.as_root("PATCH", "/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
     secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);
-    let (_, token) = secured.token("app", &["read on jobs", "read on pages", "read on 1024"]).await;
+    let (_, token) = secured.token("app", &["%R~* +get db=jobs,pages,1024"]).await;
     secured.as_root("DELETE", "/v1/namespaces/jobs", "").await.not_applied(409, "conflict");
     secured.as_root("DELETE", "/v1/namespaces/pages", "").await.json(200);
     secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);

@@ -5,15 +5,8 @@ use crate::support::{AuthCluster, Redis, eventually, request};
 const NO_CHANNEL: &str =
     "-NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// The commands that any token may run, besides every `HELP`. They concern only the caller's own connection,
-/// or tell it which node to connect to.
-const UNRESTRICTED: &str = "acl|cat acl|whoami asking auth client|caching client|consistency client|getname \
-    client|getredir client|id client|info client|no-evict client|no-touch client|reply client|setinfo client|setname \
-    client|trackinginfo cluster|info cluster|keyslot cluster|myid cluster|nodes cluster|replicas cluster|shards \
-    cluster|slaves cluster|slots command command|count command|docs command|getkeys command|getkeysandflags \
-    command|info command|list config|get discard echo exec hello info multi ping punsubscribe quit \
-    readonly readwrite reset role select sentinel|get-master-addr-by-name sentinel|master sentinel|masters \
-    sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves sunsubscribe time unsubscribe unwatch wait waitaof";
+/// The commands that need no permission. They concern only the caller's own connection.
+const UNRESTRICTED: &str = "auth hello quit reset";
 
 async fn connect(secured: &AuthCluster, name: &str, rules: &[&str]) -> Redis {
     secured.redis(&secured.token(name, rules).await.1).await
@@ -43,14 +36,19 @@ async fn command_table(secured: &AuthCluster) -> Vec<(String, Vec<String>)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn token_without_permissions_is_refused_by_the_whole_command_table() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("nothing", &["metrics"]).await;
+    // Keys, channels and rights allow nothing without a rule for the command.
+    let (_, token) = secured.token("nothing", &["~* &* admin metrics"]).await;
+    let (_, queueing) = secured.token("queueing", &["~* &* +multi"]).await;
     let (table, server) = (command_table(&secured).await, &secured.cluster.servers[0]);
     assert!(table.len() > 250, "{}", table.len());
     for (addr, is_queued) in [(server.resp, false), (server.resp, true), (server.resp_cluster, false)] {
         let mut allowed = Vec::new();
-        for (name, args) in table.iter().filter(|(name, _)| !name.ends_with("|help")) {
+        for (name, args) in table.iter().filter(|(name, _)| !(is_queued && name == "multi")) {
             let mut redis = Redis::connect(addr).await;
-            assert_eq!(redis.call(&format!("AUTH {token}")).await, "+OK");
+            assert_eq!(
+                redis.call(&format!("AUTH {}", if is_queued { &queueing } else { &token })).await,
+                "+OK"
+            );
             if is_queued {
                 assert_eq!(redis.call("MULTI").await, "+OK");
             }
@@ -61,6 +59,17 @@ async fn token_without_permissions_is_refused_by_the_whole_command_table() {
         allowed.sort_unstable();
         assert_eq!(allowed, UNRESTRICTED.split(' ').collect::<Vec<_>>(), "{addr}, in MULTI: {is_queued}");
     }
+    let mut redis = connect(&secured, "scripting", &["~* &* +eval"]).await;
+    for (name, args) in &table {
+        let call = ["EVAL", "return redis.call(unpack(ARGV))", "0"]
+            .into_iter()
+            .chain(args.iter().map(String::as_str));
+        let reply = redis.call_args(&call.collect::<Vec<_>>()).await;
+        assert!(
+            reply.starts_with("-NOPERM ") || reply.contains("not allowed from script"),
+            "{name}: {reply}"
+        );
+    }
     let http = secured.call(Some(&token), "POST", "/v1/redis", r#"["PUBLISH","a","b"]"#).await;
     assert_eq!(http.status, 403);
     secured.stop().await;
@@ -69,8 +78,7 @@ async fn token_without_permissions_is_refused_by_the_whole_command_table() {
 #[tokio::test(flavor = "multi_thread")]
 async fn channel_rules_apply_to_commands_transactions_scripts_and_http() {
     let secured = AuthCluster::single().await;
-    let (_, token) =
-        secured.token("news", &["publish,subscribe on channels news.*", "read on default"]).await;
+    let (_, token) = secured.token("news", &["&news.* +@all -@admin", "%R~* +@all -@admin db=default"]).await;
     let mut other = secured.redis(AuthCluster::root()).await;
     other.call("SUBSCRIBE secret").await;
     let (mut subscriber, mut redis) = (secured.redis(&token).await, secured.redis(&token).await);
@@ -107,7 +115,7 @@ async fn channel_rules_apply_to_commands_transactions_scripts_and_http() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keyspace_events_need_read_permission_and_cannot_be_forged() {
     let secured = AuthCluster::of(3).await;
-    let rules = ["publish,subscribe on channels *", "read on default prefix {k}own"];
+    let rules = ["&* %R~{k}own* +@all db=default"];
     let (_, token) = secured.token("events", &rules).await;
     let mut root = secured.redis(AuthCluster::root()).await;
     assert_eq!(root.call("CONFIG SET notify-keyspace-events KEA").await, "+OK");
@@ -149,7 +157,7 @@ async fn keyspace_events_need_read_permission_and_cannot_be_forged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalidations_need_read_permission() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("own", &["read on default prefix {k}own"]).await;
+    let (_, token) = secured.token("own", &["%R~{k}own* +@all -@admin db=default"]).await;
     let mut root = secured.redis(AuthCluster::root()).await;
     for mode in ["", " BCAST"] {
         let mut redis = secured.redis(&token).await;
@@ -174,8 +182,8 @@ async fn invalidations_need_read_permission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscriptions_end_with_their_token() {
     let secured = AuthCluster::single().await;
-    let (id, token) = secured.token("old", &["subscribe on channels a"]).await;
-    let (_, rotated) = secured.token("new", &["subscribe on channels a"]).await;
+    let (id, token) = secured.token("old", &["&a +@all -@admin"]).await;
+    let (_, rotated) = secured.token("new", &["&a +@all -@admin"]).await;
     let (_, nothing) = secured.token("nothing", &["metrics"]).await;
     let mut subscribers = Vec::new();
     for next in [&token, &nothing, &rotated] {
@@ -200,7 +208,7 @@ async fn key_names_and_counts_need_read_permission_for_the_namespace() {
     root.send(&["SET a 1", "SELECT 1", "SET a 1"].map(request).concat()).await;
     assert_eq!([root.read_reply().await, root.read_reply().await, root.read_reply().await], ["+OK"; 3]);
     for (name, rule, is_allowed) in
-        [("all", "read on default", true), ("some", "read on default prefix b", false)]
+        [("all", "%R~* +@all -@admin db=default", true), ("some", "%R~b* +@all -@admin db=default", false)]
     {
         let mut redis = Redis::connect(secured.cluster.servers[0].resp_cluster).await;
         redis.call(&format!("AUTH {}", secured.token(name, &[rule]).await.1)).await;
@@ -208,11 +216,11 @@ async fn key_names_and_counts_need_read_permission_for_the_namespace() {
             assert_eq!(!redis.call(command).await.starts_with("-NOPERM "), is_allowed, "{rule}: {command}");
         }
     }
-    let mut redis = connect(&secured, "info", &["read on default"]).await;
+    let mut redis = connect(&secured, "info", &["%R~* +@all -@admin db=default"]).await;
     let info = redis.call("INFO everything").await;
     assert!(info.contains("db0:") && !info.contains("db1:") && !info.contains("cmdstat_"), "{info}");
     assert!(redis.call("CLIENT NOSUCH").await.starts_with("-ERR unknown subcommand"));
-    let mut redis = connect(&secured, "script", &["read on default prefix b"]).await;
+    let mut redis = connect(&secured, "script", &["%R~b* +@all -@admin db=default"]).await;
     assert!(redis.call("EVAL return(1) 1 a").await.starts_with("-NOPERM "));
     secured.stop().await;
 }

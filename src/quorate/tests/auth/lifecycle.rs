@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_node::limits::TOKENS_CONFIRM_INTERVAL;
+use quorate_node::limits::USERS_CONFIRM_INTERVAL;
 use serde_json::json;
 
-use super::report;
+use super::{is_refused, report};
 use crate::support::{AuthCluster, AuthProcess, Redis, eventually};
 
 /// Extra time allowed on a slow machine.
@@ -14,8 +14,9 @@ const SLACK: Duration = Duration::from_secs(4);
 #[tokio::test(flavor = "multi_thread")]
 async fn token_expires_on_time() {
     let secured = AuthCluster::single().await;
-    let (_, token) =
-        secured.create_token(&json!({"name": "t", "allow": ["read on *"], "expires_in_ms": 1500})).await;
+    let (_, token) = secured
+        .create_token(&json!({"name": "t", "allow": ["%R~* +@all -@admin"], "expires_in_ms": 1500}))
+        .await;
     let mut redis = secured.redis(&token).await;
     assert_eq!(redis.call("GET a").await, "nil");
     secured.call(Some(&token), "GET", "/v1/kv/default/a", "").await.problem(404, "miss");
@@ -31,23 +32,15 @@ async fn token_expires_on_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_applies_to_open_connections_and_transactions() {
     let secured = AuthCluster::single().await;
-    let (id, token) = secured.token("t", &["read,write on *"]).await;
+    let (id, token) = secured.token("t", &["~* +@all -@admin"]).await;
     let (mut redis, mut queueing) = (secured.redis(&token).await, secured.redis(&token).await);
     queueing.call("MULTI").await;
     assert_eq!(queueing.call("SET a 1").await, "+QUEUED");
     secured.as_root("DELETE", &format!("/v1/tokens/{id}"), "").await.json(200);
     // The node that deleted the token rejects it immediately.
-    assert!(redis.call("SET b 1").await.starts_with("-NOAUTH "));
-    assert!(queueing.call("EXEC").await.starts_with("-NOAUTH "));
+    assert!(is_refused(&mut redis, "SET b 1").await && is_refused(&mut queueing, "EXEC").await);
     secured.call(Some(&token), "GET", "/v1/kv/default/a", "").await.problem(401, "unauthenticated");
-    let (_, again) = secured.token("t", &["read,write on *"]).await;
-    assert_eq!(queueing.call(&format!("AUTH {again}")).await, "+OK");
-    assert_eq!(
-        queueing.call("EXEC").await,
-        "-ERR EXEC without MULTI",
-        "the next user must not inherit the queued commands"
-    );
-    assert_eq!(queueing.call("EXISTS a b").await, ":0");
+    assert_eq!(secured.redis(AuthCluster::root()).await.call("EXISTS a b").await, ":0");
     secured.stop().await;
 }
 
@@ -55,7 +48,7 @@ async fn revocation_applies_to_open_connections_and_transactions() {
 async fn tokens_survive_a_crash_with_and_without_a_snapshot() {
     let mut node = AuthProcess::start("info").await;
     let token = async |node: &AuthProcess, name: &str| {
-        let body = json!({"name": name, "allow": ["read on *"]}).to_string();
+        let body = json!({"name": name, "allow": ["%R~* +@all -@admin"]}).to_string();
         let created = node.call(Some(AuthProcess::ROOT), "POST", "/v1/tokens", &body).await.json(201);
         (created["id"].as_str().unwrap().to_owned(), created["token"].as_str().unwrap().to_owned())
     };
@@ -88,7 +81,7 @@ async fn revocation_reaches_every_node_in_time() {
     };
     let mut slowest = Duration::ZERO;
     for round in 0..5 {
-        let (id, token) = secured.token(&format!("t{round}"), &["read on *"]).await;
+        let (id, token) = secured.token(&format!("t{round}"), &["%R~* +@all -@admin"]).await;
         let mut connections = Vec::new();
         for index in 0..3 {
             eventually("the token is known", async || {
@@ -107,11 +100,11 @@ async fn revocation_reaches_every_node_in_time() {
                     .then_some(())
             })
             .await;
-            assert!(redis.call("GET a").await.starts_with("-NOAUTH "), "node {index}");
+            assert!(is_refused(redis, "GET a").await, "node {index}");
         }
         slowest = slowest.max(deleted.elapsed());
     }
     report(&format!("a deleted token was refused by all three nodes after {slowest:?} at most"));
-    assert!(slowest < TOKENS_CONFIRM_INTERVAL + SLACK, "{slowest:?}");
+    assert!(slowest < USERS_CONFIRM_INTERVAL + SLACK, "{slowest:?}");
     secured.stop().await;
 }

@@ -17,9 +17,10 @@ async fn nothing_secret_is_logged() {
     let node = AuthProcess::start("trace,openraft=trace").await;
 
     // Create a token with the CLI, and run several commands with the root token.
-    let token = text(&node.cli(&["token", "create", "--name", "app", "--allow", "read,write on default"]));
+    let token =
+        text(&node.cli(&["token", "create", "--name", "app", "--allow", "~* +@all -@admin db=default"]));
     assert!(token.starts_with("qrt_"), "{token}");
-    assert!(text(&node.cli(&["token", "list"])).contains("read,write on default"));
+    assert!(text(&node.cli(&["token", "list"])).contains("~* resetchannels db=default +@all -@admin"));
     for command in [&["status"][..], &["doctor"], &["node", "list"]] {
         node.cli(command);
     }

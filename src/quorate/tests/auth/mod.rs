@@ -1,5 +1,6 @@
 //! Authentication and authorisation over HTTP and RESP, and the token lifecycle in a cluster.
 
+mod acl;
 mod commands;
 mod diagnostics;
 mod endpoints;
@@ -22,4 +23,10 @@ fn secret_of(token: &str) -> &str {
     let secret = token.splitn(3, '_').nth(2).expect(token);
     assert_eq!(secret.len(), 43, "32 bytes: {token}");
     secret
+}
+
+/// Returns whether the server has closed the connection of a deleted user, or refuses the command while it is about to.
+async fn is_refused(redis: &mut crate::support::Redis, command: &str) -> bool {
+    redis.send(&crate::support::request(command)).await;
+    redis.try_read_reply().await.is_none_or(|reply| reply.starts_with("-NOAUTH "))
 }

@@ -10,8 +10,7 @@ const NO_KEY: &str = "-NOPERM this user has no permissions to access one of the 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_stays_authenticated_until_reset() {
     let secured = AuthCluster::single().await;
-    let (_, token) =
-        secured.create_token(&json!({"name": "app", "user": "web", "allow": ["read on *"]})).await;
+    let (_, token) = secured.create_token(&json!({"name": "web", "allow": ["%R~* +@all -@admin"]})).await;
     let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
     assert_eq!(redis.call("GET a").await, NO_AUTH);
     assert!(redis.call("HELLO 3").await.starts_with("-NOAUTH HELLO must be called"));
@@ -42,7 +41,7 @@ async fn connection_stays_authenticated_until_reset() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_commands_are_authorised_individually() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["read,write on default prefix a"]).await;
+    let (_, token) = secured.token("t", &["~a* +@all -@admin db=default"]).await;
     let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
     let auth = format!("AUTH {token}");
     let script = [
@@ -67,7 +66,7 @@ async fn pipelined_commands_are_authorised_individually() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_clients_have_small_request_limits() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["read,write on *"]).await;
+    let (_, token) = secured.token("t", &["~* +@all -@admin"]).await;
     for large in ["*11\r\n", "*2\r\n$4\r\nECHO\r\n$16385\r\n"] {
         let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
         redis.send(large.as_bytes()).await;
@@ -87,7 +86,7 @@ async fn unauthenticated_clients_have_small_request_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_commands_are_authorised_when_queued() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["read,write on default prefix a"]).await;
+    let (_, token) = secured.token("t", &["~a* +@all -@admin db=default"]).await;
     let mut redis = secured.redis(&token).await;
     for refused in ["GET b", "SET b 1", "CONFIG SET hz 1", "INCR b", "RENAME a{1} b{1}"] {
         assert_eq!(redis.call("MULTI").await, "+OK");
@@ -106,7 +105,7 @@ async fn transaction_commands_are_authorised_when_queued() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_port_requires_authentication() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["read on default prefix a"]).await;
+    let (_, token) = secured.token("t", &["%R~a* +@all -@admin db=default"]).await;
     let mut redis = Redis::connect(secured.cluster.servers[0].resp_cluster).await;
     assert_eq!(redis.call("GET a").await, NO_AUTH);
     assert_eq!(redis.call("CLUSTER SLOTS").await, NO_AUTH);

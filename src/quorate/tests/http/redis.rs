@@ -53,7 +53,7 @@ async fn replies_use_the_upstash_format() {
 #[tokio::test(flavor = "multi_thread")]
 async fn token_permissions_apply_to_redis_over_http() {
     let cluster = AuthCluster::single().await;
-    let (_, token) = cluster.token("reader", &["read on default prefix k:"]).await;
+    let (_, token) = cluster.token("reader", &["%R~k:* +@all -@admin db=default"]).await;
     let call =
         async |command: Value| cluster.call(Some(&token), "POST", "/v1/redis", &command.to_string()).await;
     assert_eq!(call(json!(["GET", "k:1"])).await.json(200), json!({"result": null}));

@@ -157,14 +157,13 @@ async fn libraries_of_a_namespace_are_hidden_from_other_tenants() {
     let mut root = secured.redis(AuthCluster::root()).await;
     root.call("SELECT 1024").await;
     replace(&mut root, "return 1").await;
-    let mut tenant = secured.redis(&secured.token("tenant", &["read,write on pages"]).await.1).await;
-    let mut other = secured.redis(&secured.token("other", &["read,write on default"]).await.1).await;
+    let mut tenant = secured.redis(&secured.token("tenant", &["~* +@all -@admin db=pages"]).await.1).await;
+    let mut other = secured.redis(&secured.token("other", &["~* +@all -@admin db=default"]).await.1).await;
     assert_eq!(other.call("FCALL f 0").await, NOT_FOUND);
     tenant.call("SELECT 1024").await;
     other.call("SELECT 1024").await;
     assert_eq!(tenant.call("FCALL f 0").await, ":1");
-    assert!(tenant.call("FUNCTION FLUSH").await.starts_with("-NOPERM "));
-    for command in ["FCALL f 0", "FUNCTION LIST", "FUNCTION DUMP", "FUNCTION STATS"] {
+    for command in ["FUNCTION FLUSH", "FCALL f 0", "FUNCTION LIST", "FUNCTION DUMP", "FUNCTION STATS"] {
         assert!(other.call(command).await.starts_with("-NOPERM "), "{command}");
     }
     secured.stop().await;

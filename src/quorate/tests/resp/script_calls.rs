@@ -111,7 +111,7 @@ async fn scripts_have_only_the_permissions_of_their_caller() {
     let secured = AuthCluster::single().await;
     let mut root = secured.redis(AuthCluster::root()).await;
     root.call("MSET k:own 1 secret 1").await;
-    let (_, token) = secured.token("k", &["read,write on default prefix k:"]).await;
+    let (_, token) = secured.token("k", &["~k:* +@all -@admin db=default"]).await;
     let mut redis = secured.redis(&token).await;
     let mut call = async |arguments: &str| {
         redis.call_args(&["EVAL", &format!("return redis.call({arguments})"), "1", "k:own"]).await

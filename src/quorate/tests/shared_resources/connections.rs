@@ -135,8 +135,8 @@ async fn burst_of_connections_fits_into_the_listen_backlog() {
 async fn no_token_can_take_all_connections() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--resp-connections=40"]).await;
-        let greedy = cluster.token("greedy", &["subscribe on channels *"]).await;
-        let other = cluster.token("other", &["read,write on *"]).await;
+        let greedy = cluster.token("greedy", &["&* +@all -@admin"]).await;
+        let other = cluster.token("other", &["~* +@all -@admin"]).await;
         let mut connections = vec![cluster.redis_as(1, &greedy).await];
         let refusal = loop {
             let mut redis = Redis::connect(cluster.nodes[1].resp).await;

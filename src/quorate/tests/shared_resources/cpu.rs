@@ -127,7 +127,7 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
-        let read_only = cluster.token("reader", &["read on *"]).await;
+        let read_only = cluster.token("reader", &["%R~* +@all -@admin"]).await;
         let mut writer = cluster.redis(0).await;
         writer.call(&format!("RPUSH a {}", numbers(20_000))).await;
         writer.call("SET b 20000").await;

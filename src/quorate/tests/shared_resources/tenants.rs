@@ -32,7 +32,7 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
                 .len()
         };
         let count = namespaces().await;
-        let tenant = cluster.token("tenant", &["read,write on 1"]).await;
+        let tenant = cluster.token("tenant", &["~* +@all -@admin db=1"]).await;
         for path in ["/v1/import/1", "/v1/import/1/chunks", "/v1/mirror/1", "/v1/mirror/1/states"] {
             let refused =
                 cluster.http(&tenant, "POST", path, r#"{"keys": []}"#).await.problem(403, "forbidden");
@@ -40,7 +40,7 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
         }
         assert_eq!(namespaces().await, count);
 
-        let importer = cluster.token("importer", &["write,replicate on 1"]).await;
+        let importer = cluster.token("importer", &["%W~* +@all -@admin db=1 replicate"]).await;
         let mut statuses = Vec::new();
         for id in 0..16 {
             statuses.push(
@@ -60,15 +60,14 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
 async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
-        let mut listener =
-            cluster.redis_as(0, &cluster.token("listener", &["subscribe on channels *"]).await).await;
+        let mut listener = cluster.redis_as(0, &cluster.token("listener", &["&* +@all -@admin"]).await).await;
         for command in [&["SCRIPT", "LOAD", "return 1"][..], &["EVAL", "return 1", "0"], &["FCALL", "f", "0"]]
         {
             assert!(listener.call_args(command).await.starts_with("-NOPERM"), "{command:?}");
         }
-        let greedy_token = cluster.token("greedy", &["read,write on *"]).await;
+        let greedy_token = cluster.token("greedy", &["~* +@all -@admin"]).await;
         let mut greedy = cluster.redis_as(0, &greedy_token).await;
-        let mut other = cluster.redis_as(0, &cluster.token("other", &["read,write on *"]).await).await;
+        let mut other = cluster.redis_as(0, &cluster.token("other", &["~* +@all -@admin"]).await).await;
 
         let padding = "x".repeat(1_000_000);
         let loads: Vec<_> = (0..9).map(|number| format!("SCRIPT LOAD --{number}{padding}")).collect();

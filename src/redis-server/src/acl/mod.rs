@@ -1,164 +1,232 @@
-//! Access control: checks each command, its channels and the keys of its plan against the connection's token.
+//! Access control: keeps each connection's user current, and refuses the commands that its [`rules`] do not allow.
 //!
-//! The token is revalidated before each batch of commands. If it was deleted or has expired, the connection
-//! loses its permissions and its open transaction. Error texts are those of Redis 7.0.
+//! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection closes. Error
+//! texts are those of Redis 7.0.
 
-mod permissions;
-
-use std::sync::Arc;
+pub(crate) mod rules;
 
 use bytes::Bytes;
-use permissions::MissingPermission;
-pub(crate) use permissions::{may_inspect, may_subscribe};
-use quorate_commands::commands::spec::{Permission, Spec};
+use quorate_auth::acl_log::Denial;
+use quorate_auth::{Authenticator, Caller, Denied, GuardedProtocol, KeyAccess, Now, User};
+use quorate_base::key::NamespaceId;
+use quorate_commands::command_info;
+use quorate_commands::commands::spec::Spec;
 use quorate_commands::errors;
-use quorate_commands::plan::{Context, KeyspaceOp, Plan, WaitPlan};
+use quorate_commands::plan::{Context, Plan};
 use quorate_commands::protocol::Value;
-use quorate_net::auth::{Authenticator, Caller, Denied, Grant, GuardedProtocol, Now, Verb};
-use quorate_state::map::KeyRef;
 use quorate_util::clock;
+use rules::{Invocation, Refusal};
 
+use crate::classify::is_slow_to_plan;
+use crate::client_registry::RespClient;
+use crate::command_table::{self, CommandEntry, CommandKind, ServerCommand};
 use crate::pubsub::is_sentinel_channel;
 use crate::reply::unknown_subcommand;
 use crate::session::Session;
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const WRONG_PASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-pub(crate) const NO_KEY: &str =
-    "NOPERM this user has no permissions to access one of the keys used as arguments";
+const NO_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
 const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
 const RESERVED_CHANNEL: &str = "NOPERM this channel is reserved for Sentinel events";
+const PROTECTED: &str = "Quorate is running in protected mode, and the user `default` has no password, so it accepts only \
+    clients on the same machine. Set a password with requirepass, or start the node with protected-mode no";
 
 pub(crate) fn now(wall_ms: u64) -> Now {
-    Now { wall_ms, boot_ms: clock::boot_ms() }
+    Now::at(wall_ms, clock::boot_ms())
 }
 
-/// Returns the connection's current identity. If its token was deleted or has expired, the connection is
-/// signed out.
+/// Returns the connection's current identity.
+#[inline]
 pub(crate) fn caller(
     authenticator: &Authenticator,
     session: &mut Session,
-    context: &Context,
+    wall_ms: u64,
 ) -> Result<Caller, Denied> {
-    if !authenticator.is_enabled() {
-        return Ok(Caller::Trusted);
-    }
-    let grant = session.grant.clone().ok_or(Denied::Missing)?;
-    match authenticator.recheck(&grant, now(context.wall_ms)) {
-        Ok(()) => authenticator.check_rate(&grant, clock::boot_ns()).map(|()| Caller::Granted(grant)),
+    let caller = current(authenticator, session, wall_ms)?;
+    authenticator.check_rate(&caller, clock::boot_ns).map(|()| caller)
+}
+
+/// Like [`caller`], without the rate limit.
+#[inline]
+pub(crate) fn current(
+    authenticator: &Authenticator,
+    session: &mut Session,
+    wall_ms: u64,
+) -> Result<Caller, Denied> {
+    let Some(known) = &session.caller else { return sign_in_anonymously(authenticator, session, wall_ms) };
+    let caller = match authenticator.refresh(known) {
+        Ok(None) => known.clone(),
+        Ok(Some(fresh)) => {
+            session.sign_in(fresh.clone());
+            fresh
+        }
+        Err(_) => return Err(end(session)),
+    };
+    match authenticator.recheck(&caller, || now(wall_ms)) {
+        Ok(()) => Ok(caller),
         Err(Denied::Unconfirmed) => Err(Denied::Unconfirmed),
-        Err(_) => {
-            // A client must not keep waiting for messages or invalidations that will never come.
-            session.closing |= session.subscriptions.is_some();
-            session.sign_out();
-            Err(Denied::Missing)
+        Err(_) => Err(end(session)),
+    }
+}
+
+/// Closes a connection whose user is gone. Otherwise its next commands could run as the user `default`.
+fn end(session: &mut Session) -> Denied {
+    session.sign_out();
+    session.closing = true;
+    Denied::Missing
+}
+
+fn sign_in_anonymously(
+    authenticator: &Authenticator,
+    session: &mut Session,
+    wall_ms: u64,
+) -> Result<Caller, Denied> {
+    let caller = authenticator.anonymous(now(wall_ms))?;
+    if session.is_protected {
+        return Err(Denied::Forbidden(PROTECTED.into()));
+    }
+    if let Some(ticket) = &session.ticket {
+        // The user `default` has no limit of its own.
+        let _ = ticket.authenticate(&caller.connection_share());
+    }
+    session.sign_in(caller.clone());
+    Ok(caller)
+}
+
+/// Checks the commands of one client, and records those that it refuses.
+#[derive(Clone, Copy)]
+pub(crate) struct Guard<'a> {
+    pub(crate) authenticator: &'a Authenticator,
+    pub(crate) caller: &'a Result<Caller, Denied>,
+    /// The client, unless the command is part of a script.
+    pub(crate) client: Option<&'a RespClient>,
+    pub(crate) is_in_transaction: bool,
+}
+
+impl Guard<'_> {
+    /// Checks a command before it is planned. `args[0]` is its name.
+    #[inline(always)]
+    pub(crate) fn check_command(
+        self,
+        entry: &CommandEntry,
+        context: &Context,
+        args: &[Bytes],
+    ) -> Result<(), Value> {
+        // This applies to all users: clients connect to whichever address an event names.
+        if matches!(entry.kind, CommandKind::Server(ServerCommand::Publish | ServerCommand::Spublish))
+            && self.caller.is_ok()
+            && args.get(1).is_some_and(|channel| is_sentinel_channel(channel))
+        {
+            return Err(Value::Error(RESERVED_CHANNEL.to_owned()));
+        }
+        match self.caller {
+            Ok(caller) if caller.is_unrestricted() => Ok(()),
+            _ => self.check_restricted(entry.spec, context, args),
         }
     }
-}
 
-/// Checks whether the caller may use a command at all. [`check_plan`] checks the keys of its plan.
-#[inline(always)]
-pub(crate) fn check_command(
-    authenticator: &Authenticator,
-    caller: &Result<Caller, Denied>,
-    spec: &'static Spec,
-    context: &Context,
-    arguments: &[Bytes],
-) -> Result<(), Value> {
-    // This applies even to trusted callers: clients connect to whichever address an event names.
-    if spec.permission == Some(Permission::Publish)
-        && caller.is_ok()
-        && arguments.first().is_some_and(|channel| is_sentinel_channel(channel))
-    {
-        return Err(Value::Error(RESERVED_CHANNEL.to_owned()));
+    fn check_restricted(self, spec: &'static Spec, context: &Context, args: &[Bytes]) -> Result<(), Value> {
+        let call = Invocation::new(args, context.namespace);
+        let caller = match self.caller {
+            Ok(caller) => caller,
+            Err(Denied::Forbidden(reason)) => return Err(Value::Error(format!("DENIED {reason}"))),
+            Err(_) if call.is_some_and(|call| call.command.flags.contains(&"no_auth")) => return Ok(()),
+            Err(denied) => {
+                self.authenticator.count(GuardedProtocol::Resp, Some(denied));
+                return Err(denied_reply(denied));
+            }
+        };
+        match call.map_or(Err(Refusal::Command(spec.name)), |call| rules::check_arguments(caller, call)) {
+            Ok(()) => {
+                self.authenticator.count(GuardedProtocol::Resp, None);
+                Ok(())
+            }
+            // Client libraries probe for newer subcommands and expect an "unknown subcommand" error.
+            Err(Refusal::Command(name)) if name == spec.name && spec.resolve(&args[1..]).is_none() => {
+                Err(unknown_subcommand(&spec.name.to_ascii_uppercase(), &args[1]))
+            }
+            Err(refusal) => Err(self.refuse(caller, &refusal, context.wall_ms)),
+        }
     }
-    if matches!(caller, Ok(Caller::Trusted)) {
-        return Ok(());
+
+    /// Checks the keys of a plan, which belongs to the command with this spec and arguments, or to one of its steps.
+    #[inline(always)]
+    pub(crate) fn check_plan(
+        self,
+        (spec, arguments): (&'static Spec, &[Bytes]),
+        context: &Context,
+        plan: &Plan,
+    ) -> Result<(), Value> {
+        match self.caller {
+            Ok(caller) if caller.is_unrestricted() => Ok(()),
+            Ok(caller) => check_plan(caller, (spec, arguments), context.namespace, plan)
+                .map_err(|refusal| self.refuse(caller, &refusal, context.wall_ms)),
+            Err(denied) => Err(denied_reply(denied)),
+        }
     }
-    let permission = permissions::required(spec, arguments);
-    if permission == Permission::Nothing {
-        return Ok(());
-    }
-    let caller = caller.as_ref().map_err(|denied| {
-        authenticator.count(GuardedProtocol::Resp, Some(denied));
-        denied_reply(denied)
-    })?;
-    let decision = permissions::check(permission, caller, context.namespace, spec, arguments);
-    authenticator.count(GuardedProtocol::Resp, decision.is_err().then_some(&Denied::Forbidden("")));
-    decision.map_err(|missing| match missing {
-        MissingPermission::Command => command_denied(spec, arguments),
-        MissingPermission::Key => Value::Error(NO_KEY.to_owned()),
-        MissingPermission::Channel => Value::Error(NO_CHANNEL.to_owned()),
-    })
-}
 
-/// Returns whether a subscriber may still receive messages. It sends no commands, so its token is checked
-/// before each message.
-pub(crate) fn may_receive(authenticator: &Authenticator, session: &Session) -> bool {
-    let is_valid = |grant: &Arc<Grant>| authenticator.recheck(grant, now(clock::wall_ms())).is_ok();
-    !authenticator.is_enabled() || session.grant.as_ref().is_some_and(is_valid)
-}
-
-/// Returns whether the caller may read or write a key. If not, [`check_command`] and [`check_plan`] make the
-/// error.
-pub(crate) fn is_key_allowed(caller: &Result<Caller, Denied>, verb: Verb, key: KeyRef<'_>) -> bool {
-    caller.as_ref().is_ok_and(|caller| caller.check_prefix(verb, key.namespace(), key.user_key()).is_ok())
-}
-
-pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session, commands: usize) {
-    if let Some(grant) = &session.grant {
-        authenticator.spend(grant, commands, clock::boot_ns());
+    /// Records a refusal, and returns its error reply.
+    pub(crate) fn refuse(self, user: &User, refusal: &Refusal, wall_ms: u64) -> Value {
+        let (reason, object, error) = match refusal {
+            Refusal::Command(name) => (
+                "command",
+                name.as_bytes(),
+                format!("NOPERM this user has no permissions to run the '{name}' command"),
+            ),
+            Refusal::Key(_, key) => ("key", &key[..], NO_KEY.to_owned()),
+            Refusal::Channel(channel) => ("channel", &channel[..], NO_CHANNEL.to_owned()),
+            Refusal::SortOption(option) => (
+                "key",
+                &b"*"[..],
+                format!("ERR {option} option of SORT denied due to insufficient ACL permissions."),
+            ),
+        };
+        let (context, client) = match self.client {
+            Some(client) => (if self.is_in_transaction { "multi" } else { "toplevel" }, client.info_line()),
+            None => ("lua", format!("user={}", user.name())),
+        };
+        self.authenticator.log().record(
+            Denial::new(reason, context, object, user.name().as_bytes()),
+            &client,
+            wall_ms,
+        );
+        self.authenticator.count(GuardedProtocol::Resp, Some(&Denied::Forbidden("".into())));
+        Value::Error(error)
     }
 }
 
-#[inline(always)]
-pub(crate) fn check_plan(
-    authenticator: &Authenticator,
-    caller: &Result<Caller, Denied>,
-    spec: &Spec,
-    context: &Context,
+fn check_plan(
+    user: &User,
+    (spec, arguments): (&'static Spec, &[Bytes]),
+    namespace: NamespaceId,
     plan: &Plan,
-) -> Result<(), Value> {
-    let caller = match caller {
-        Ok(Caller::Trusted) => return Ok(()),
-        Ok(caller) => caller,
-        Err(denied) => return Err(denied_reply(denied)),
-    };
-    let decision = match plan {
-        // The steps of a multi-step command are checked individually as they run.
-        Plan::Immediate(_) | Plan::Steps(_) => Ok(()),
-        Plan::Read { reads, .. } => reads.iter().try_for_each(|(key, _)| caller.check_key(Verb::Read, key)),
-        Plan::Write { commands, .. } => commands.iter().try_for_each(|command| caller.check_command(command)),
-        Plan::Pop(takes, _) => takes.iter().try_for_each(|take| caller.check_command(&take.command)),
-        Plan::Wait(WaitPlan::Lock(lock, _)) => caller.check_key(Verb::Write, &lock.key),
-        // A fill lease makes other clients wait, so acquiring one needs write permission.
-        Plan::Wait(WaitPlan::Fill(fill)) => {
-            caller.check_key(Verb::Read, &fill.key).and_then(|()| caller.check_key(Verb::Write, &fill.key))
-        }
-        Plan::Keyspace(keyspace) => check_keyspace(caller, context, keyspace),
-    };
-    decision.map_err(|denied| {
-        authenticator.count(GuardedProtocol::Resp, Some(&denied));
-        match plan {
-            Plan::Keyspace(KeyspaceOp::Accesses(..)) => Value::Error(NO_KEY.to_owned()),
-            Plan::Keyspace(_) => command_denied(spec, &[]),
-            _ => Value::Error(NO_KEY.to_owned()),
-        }
-    })
+) -> Result<(), Refusal> {
+    let name = spec.resolve(arguments).unwrap_or(spec).name;
+    let command = command_info::by_name(name).ok_or(Refusal::Command(name))?;
+    rules::check_plan(user, (command, arguments.first().map(|first| &first[..])), namespace, plan)
 }
 
-/// Checks a keyspace command. The caller needs access to every key that it could return: with a pattern, all
-/// keys that start with the pattern's literal prefix.
-fn check_keyspace(caller: &Caller, context: &Context, keyspace: &KeyspaceOp) -> Result<(), Denied> {
-    let prefix = match keyspace {
-        KeyspaceOp::Flush | KeyspaceOp::FlushAll => return caller.check_cluster(Verb::Admin),
-        KeyspaceOp::Scan(plan) => plan.pattern.as_ref().map(|pattern| pattern.literal_prefix()),
-        KeyspaceOp::Keys(pattern) => Some(pattern.literal_prefix()),
-        KeyspaceOp::Accesses(key, _) => return caller.check_key(Verb::Read, key),
-        KeyspaceOp::Size | KeyspaceOp::Random => None,
+/// Makes both checks of a command without executing it. `args[0]` is its name.
+pub(crate) fn dry_run(user: &User, context: &Context, args: &[Bytes]) -> Result<(), Refusal> {
+    let Some(call) = Invocation::new(args, context.namespace).filter(|_| !user.is_unrestricted()) else {
+        return Ok(());
     };
-    caller.check_prefix(Verb::Read, context.namespace, &prefix.unwrap_or_default())
+    rules::check_arguments(user, call)?;
+    if let Some(CommandKind::Data(command)) = command_table::find(&args[0]).map(|entry| entry.kind)
+        && command.spec.resolve(&args[1..]).is_some_and(|called| called.accepts_arity(args.len()))
+        && !is_slow_to_plan(&command.spec, &args[1..])
+        && let Ok(plan) = command.plan(context, &args[1..])
+    {
+        check_plan(user, (&command.spec, &args[1..]), context.namespace, &plan)?;
+    }
+    Ok(())
+}
+
+/// Returns whether a pattern of the caller allows writing some key.
+pub(crate) fn may_write(caller: &Result<Caller, Denied>) -> bool {
+    caller.as_ref().is_ok_and(|caller| caller.any_selector(|selector| selector.has_keys(KeyAccess::WRITE)))
 }
 
 pub(crate) fn denied_reply(denied: &Denied) -> Value {
@@ -168,18 +236,6 @@ pub(crate) fn denied_reply(denied: &Denied) -> Value {
         Denied::Limited { retry_after_ms } => format!("ERR {denied} (in {retry_after_ms} ms)"),
         Denied::Throttled { retry_after_ms } => format!("THROTTLED {denied} (in {retry_after_ms} ms)"),
         Denied::Unconfirmed => format!("{}: {denied}", errors::LOADING),
-        Denied::Forbidden(_) => NO_KEY.to_owned(),
+        Denied::Forbidden(reason) => format!("NOPERM {reason}"),
     })
-}
-
-fn command_denied(spec: &Spec, arguments: &[Bytes]) -> Value {
-    let name = match arguments.first() {
-        Some(arg) if !spec.subcommands.is_empty() => match spec.subcommand(arg) {
-            Some(subcommand) => subcommand.name,
-            // Client libraries probe for newer subcommands and expect an "unknown subcommand" error.
-            None => return unknown_subcommand(&spec.name.to_ascii_uppercase(), arg),
-        },
-        _ => spec.name,
-    };
-    Value::Error(format!("NOPERM this user has no permissions to run the '{name}' command"))
 }

@@ -1,9 +1,9 @@
-//! The rows of the command table for connection and server commands. A row without `needs` requires `admin`.
+//! The rows of the command table for connection and server commands.
 
 use quorate_commands::commands::spec::Property::{
     BypassesQueue, NoMulti, Stateful, SubscriberMode, UnlimitedArgs, WritesAnyKey,
 };
-use quorate_commands::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property, Spec};
+use quorate_commands::commands::spec::{KeyPositions, NO_FLAGS, Property, Spec};
 
 use super::{EvalVariant, ScriptSource, ServerCommand, TopicKind, subcommand_specs};
 
@@ -27,36 +27,32 @@ const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str
 const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
     spec.docs(since, "Depends on the script", summary)
-        .needs(Permission::ScriptKeys)
         .differs("A script that raises an error changes nothing. It may access any key in any group.")
 }
 
 pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
-        server_spec("server", "acl", -2, "6.0.0", "Inspect the current user and the command categories.")
+        server_spec("server", "acl", -2, "6.0.0", "Manage users and their permissions.")
             .with_subcommands(subcommand_specs::ACL)
-            .differs("Users are tokens, managed with `quorate token`."),
+            .differs("A change applies to all nodes, and persists. See `docs/operations/security.md`."),
         ServerCommand::Acl,
     ),
     (
         server_spec("cluster", "asking", 1, "3.0.0", "Accepted for clients of Redis Cluster.")
-            .needs(Permission::Token)
             .with(&[Stateful])
             .differs("Has no effect: clients never see a partially migrated slot."),
         ServerCommand::Asking,
     ),
     (
         server_spec("connection", "auth", -2, "1.0.0", "Authenticate the connection.")
-            .needs(Permission::Nothing)
             .with(&[Stateful])
-            .differs("The password is a token. The optional user name is the token's user or `default`."),
+            .differs("A token needs no user name. After many failures, passwords from that address are refused for a while."),
         ServerCommand::Auth,
     ),
     (
         // Cluster clients need a key to choose a node, so the first tag or the prefix stands in for one.
         Spec::new("cache", "cache.invalidate", -3, NO_FLAGS, KeyPositions::SECOND)
             .docs("", "O(1)", "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.")
-            .needs(Permission::Data)
             .with(&[UnlimitedArgs, WritesAnyKey])
             .differs("Not in Redis. Its cost does not depend on the number of keys."),
         ServerCommand::CacheInvalidate,
@@ -76,7 +72,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "command", -1, "2.8.13", "Get information about the supported commands.")
-            .needs(Permission::Token)
             .with_subcommands(subcommand_specs::COMMAND),
         ServerCommand::Command,
     ),
@@ -95,12 +90,11 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("transactions", "discard", 1, "2.0.0", "Discard the queued commands of a transaction.")
-            .needs(Permission::Token)
             .with(&[BypassesQueue, Stateful]),
         ServerCommand::Discard,
     ),
     (
-        server_spec("connection", "echo", 2, "1.0.0", "Return the given message.").needs(Permission::Token),
+        server_spec("connection", "echo", 2, "1.0.0", "Return the given message."),
         ServerCommand::Echo,
     ),
     (
@@ -123,7 +117,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("transactions", "exec", 1, "1.2.0", "Execute the queued commands atomically.")
-            .needs(Permission::Token)
             .with(&[BypassesQueue, Stateful]),
         ServerCommand::Exec,
     ),
@@ -146,14 +139,11 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("connection", "hello", -1, "6.0.0", "Negotiate the protocol version.")
-            .needs(Permission::Nothing)
             .with(&[Stateful]),
         ServerCommand::Hello,
     ),
-    // `INFO` omits the sections that the token may not see.
     (
         server_spec("server", "info", -1, "1.0.0", "Get server information and statistics.")
-            .needs(Permission::Token)
             .differs(
                 "Fields that do not apply are omitted. In a pipelined batch, each command counts the \
              latency of the whole batch.",
@@ -165,25 +155,22 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .with(&[NoMulti])
             .differs(
                 "A command is shown once it is executed or queued, without the commands that a script calls. Long \
-             commands are truncated, and arguments are redacted unless the token may read the whole database.",
+             commands are truncated, and arguments are redacted unless the user may read the whole database.",
             ),
         ServerCommand::Monitor,
     ),
     (
         server_spec("transactions", "multi", 1, "1.2.0", "Start a transaction.")
-            .needs(Permission::Token)
             .with(&[BypassesQueue, Stateful]),
         ServerCommand::Multi,
     ),
     (
         server_spec("connection", "ping", -1, "1.0.0", "Check that the server responds.")
-            .needs(Permission::Token)
             .with(&[SubscriberMode]),
         ServerCommand::Ping,
     ),
     (
         server_spec("pubsub", "psubscribe", -2, "2.0.0", "Subscribe to channel patterns.")
-            .needs(Permission::SubscribePatterns)
             .with(SUBSCRIPTION),
         ServerCommand::Subscribe(TopicKind::Pattern),
     ),
@@ -195,7 +182,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             "2.0.0",
             "Publish a message to a channel's subscribers on all nodes.",
         )
-        .needs(Permission::Publish)
         .differs("In a script, the message is sent after the script commits, and the reply is 0."),
         ServerCommand::Publish,
     ),
@@ -207,38 +193,32 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("pubsub", "punsubscribe", -1, "2.0.0", "Unsubscribe from channel patterns.")
-            .needs(Permission::Token)
             .with(SUBSCRIPTION),
         ServerCommand::Unsubscribe(TopicKind::Pattern),
     ),
     (
         server_spec("connection", "quit", -1, "1.0.0", "Close the connection.")
-            .needs(Permission::Nothing)
             .with(&[BypassesQueue, SubscriberMode]),
         ServerCommand::Quit,
     ),
     (
         server_spec("cluster", "readonly", 1, "3.0.0", "Allow reads from this node's replicas.")
-            .needs(Permission::Token)
             .with(&[Stateful])
             .differs("On the cluster port only. Such reads may be stale."),
         ServerCommand::Readonly,
     ),
     (
         server_spec("cluster", "readwrite", 1, "3.0.0", "Stop allowing stale reads.")
-            .needs(Permission::Token)
             .with(&[Stateful]),
         ServerCommand::Readwrite,
     ),
     (
         server_spec("connection", "reset", 1, "6.2.0", "Reset the connection's state.")
-            .needs(Permission::Nothing)
             .with(&[BypassesQueue, SubscriberMode, Stateful]),
         ServerCommand::Reset,
     ),
     (
         server_spec("server", "role", 1, "2.8.12", "Get the replication role of this node.")
-            .needs(Permission::Token)
             .differs("Every standalone port is a master. No replicas are listed, and the offset is 0."),
         ServerCommand::Role,
     ),
@@ -254,7 +234,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("connection", "select", 2, "1.0.0", "Select a database.")
-            .needs(Permission::Token)
             .with(&[Stateful])
             .differs(
                 "Each database is a namespace, and 0 is the default namespace. Databases 0 to 1,023 always \
@@ -264,7 +243,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("sentinel", "sentinel", -2, "2.8.4", "Discover the master, as from Redis Sentinel.")
-            .needs(Permission::Token)
             .with(&[NoMulti])
             .with_subcommands(subcommand_specs::SENTINEL)
             .differs("Read-only, and on the standalone port only. See `docs/reference/sentinel.md`."),
@@ -275,48 +253,41 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .with_subcommands(subcommand_specs::SLOWLOG)
             .differs(
                 "Covers both RESP and HTTP, with the threshold set by --slow-log. An entry shows the \
-             command and its first key, if the token may read it, but no values.",
+             command and its first key, if the user may read it, but no values.",
             ),
         ServerCommand::Slowlog,
     ),
     (
         shard_pubsub_spec("spublish", 3, "Publish a message to a shard channel.")
-            .needs(Permission::Publish)
             .differs("The message reaches all nodes, so clients may use any of them."),
         ServerCommand::Spublish,
     ),
     (
         shard_pubsub_spec("ssubscribe", -2, "Subscribe to shard channels.")
-            .needs(Permission::SubscribeChannels)
             .with(SUBSCRIPTION),
         ServerCommand::Subscribe(TopicKind::Shard),
     ),
     (
         server_spec("pubsub", "subscribe", -2, "2.0.0", "Subscribe to channels.")
-            .needs(Permission::SubscribeChannels)
             .with(SUBSCRIPTION),
         ServerCommand::Subscribe(TopicKind::Channel),
     ),
     (
         shard_pubsub_spec("sunsubscribe", -1, "Unsubscribe from shard channels.")
-            .needs(Permission::Token)
             .with(SUBSCRIPTION),
         ServerCommand::Unsubscribe(TopicKind::Shard),
     ),
     (
-        server_spec("server", "time", 1, "2.6.0", "Get the server's wall-clock time.")
-            .needs(Permission::Token),
+        server_spec("server", "time", 1, "2.6.0", "Get the server's wall-clock time."),
         ServerCommand::Time,
     ),
     (
         server_spec("pubsub", "unsubscribe", -1, "2.0.0", "Unsubscribe from channels.")
-            .needs(Permission::Token)
             .with(SUBSCRIPTION),
         ServerCommand::Unsubscribe(TopicKind::Channel),
     ),
     (
         server_spec("transactions", "unwatch", 1, "2.2.0", "Stop watching all keys.")
-            .needs(Permission::Token)
             .with(&[Stateful]),
         ServerCommand::Unwatch,
     ),
@@ -328,7 +299,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             "3.0.0",
             "Get the number of replicas that have the preceding writes.",
         )
-        .needs(Permission::Token)
         .differs(
             "Writes reach a majority before they are acknowledged, so this returns immediately \
              with the size of the majority minus the leader. Returns 0 after `async` writes.",
@@ -337,7 +307,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("generic", "waitaof", 4, "7.2.0", "Get the number of replicas that synced the writes.")
-            .needs(Permission::Token)
             .differs(
                 "Returns immediately. In `sync` mode the reply is 1 and the size of the majority minus one, \
                  where the 1 stands for one member of that majority. Returns 0 and 0 if the connection may \
@@ -347,7 +316,6 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         Spec::new("transactions", "watch", -2, NO_FLAGS, KeyPositions::ALL)
-            .needs(Permission::ReadArguments)
             .with(&[BypassesQueue, Stateful, UnlimitedArgs])
             .docs("2.2.0", "O(1) for every key", "Abort the next transaction if any of these keys changes.")
             .differs(

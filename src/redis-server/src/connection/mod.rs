@@ -37,6 +37,7 @@ use quorate_common::trace::Protocol;
 use quorate_common::{Few, trace};
 use quorate_net::admission::Ticket;
 use quorate_net::tls::Stream;
+use quorate_util::clock;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -264,8 +265,14 @@ impl Connection {
 
     /// Sets the parser's limits and returns the maximum size of the next batch. An unauthenticated client
     /// gets low limits and one command per batch, because commands that follow `AUTH` run with the
-    /// permissions of its token.
+    /// permissions of its user.
     fn apply_limits(&mut self) -> usize {
+        if self.session.caller.is_none()
+            && let Some(node) = self.shared.node()
+        {
+            // It succeeds if the user `default` needs no password. Otherwise the first command reports why not.
+            let _ = acl::current(node.authenticator(), &mut self.session, clock::wall_ms());
+        }
         let needs_auth = self.needs_auth();
         let limits = if needs_auth {
             Limits::unauthenticated()
@@ -277,8 +284,7 @@ impl Connection {
     }
 
     fn needs_auth(&self) -> bool {
-        let is_auth_enabled = self.shared.node().is_some_and(|node| node.authenticator().is_enabled());
-        is_auth_enabled && self.session.grant.is_none()
+        self.session.caller.is_none() && self.shared.node().is_some()
     }
 
     fn read_ahead_max(&self) -> usize {
@@ -573,7 +579,12 @@ impl Connection {
     }
 
     fn push_message(&mut self, message: PushMessage) -> Result<(), CloseReason> {
-        if !self.shared.node().is_some_and(|node| acl::may_receive(node.authenticator(), &self.session)) {
+        // A subscriber sends no commands, so its user is checked before each message.
+        let caller = self
+            .shared
+            .node()
+            .map(|node| acl::current(node.authenticator(), &mut self.session, clock::wall_ms()));
+        if !matches!(caller, Some(Ok(_))) || self.session.closing {
             return Err(CloseReason::ByServer);
         }
         self.prepare_output();

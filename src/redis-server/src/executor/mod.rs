@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate_auth::{Caller, Denied};
 use quorate_base::blocking;
 use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
@@ -32,7 +33,6 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
-use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
 use quorate_state::command::{Command, Reply};
@@ -77,8 +77,10 @@ pub(crate) async fn execute_run(
     let first = session.commands + 1;
     let client = session.client.id;
     let context = session.context(node.namespaces().databases());
-    let caller = acl::caller(node.authenticator(), session, &context);
+    let caller = acl::caller(node.authenticator(), session, context.wall_ms);
     let is_authenticated = caller.is_ok();
+    // Protected mode says why it refuses a client, once.
+    session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
     if is_authenticated {
         session.write_queued_messages(&shared.broker, out);
     }
@@ -108,8 +110,8 @@ pub(crate) async fn execute_run(
         session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
     }
     session.commands += (next - at) as u64;
-    if is_authenticated {
-        acl::charge_rate_limit(node.authenticator(), session, next - at);
+    if is_authenticated && let Some(caller) = &session.caller {
+        node.authenticator().spend(caller, next - at, clock::boot_ns);
     }
     let elapsed = clock::since(started_ns);
     shared.metrics.record_latency((next - at) as u64, elapsed);

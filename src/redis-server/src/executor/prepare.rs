@@ -1,14 +1,14 @@
 //! Validates a command, and adds it to the run or queues it for `EXEC`.
 
 use bytes::Bytes;
+use quorate_auth::Denied;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::spec::{DataCommand, Permission, Property};
+use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
-use quorate_net::auth::Denied;
 use quorate_state::map::ValuePart;
 
 use super::Executor;
@@ -119,10 +119,9 @@ impl Executor<'_> {
                 entry.spec.name
             )));
         }
-        let authenticator = self.node.authenticator();
         let context = self.queue_context();
-        acl::check_command(authenticator, &self.caller, entry.spec, &context, &frame[1..])?;
-        databases::check_selected(self.node, entry.spec, context.namespace)?;
+        self.guard().check_command(entry, &context, frame)?;
+        databases::check_selected(self.node, entry.kind, context.namespace)?;
         // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after it
         // are checked for its database.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
@@ -134,6 +133,17 @@ impl Executor<'_> {
             redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
         }
         Ok(entry)
+    }
+
+    #[inline(always)]
+    fn guard(&self) -> acl::Guard<'_> {
+        let (client, is_in_transaction) = (Some(&*self.session.client), self.session.queue.is_some());
+        acl::Guard {
+            authenticator: self.node.authenticator(),
+            caller: &self.caller,
+            client,
+            is_in_transaction,
+        }
     }
 
     fn add_admitted(
@@ -170,6 +180,8 @@ impl Executor<'_> {
     fn queue(&mut self, entry: &CommandEntry, frame: &Frame) -> Result<(), Value> {
         let (context, arguments) = (self.queue_context(), &frame[1..]);
         let Some(queue) = &mut self.session.queue else { return Ok(()) };
+        let (authenticator, client) = (self.node.authenticator(), Some(&*self.session.client));
+        let guard = acl::Guard { authenticator, caller: &self.caller, client, is_in_transaction: true };
         // It would read invalidated values, and its writes would be invalidated.
         if queue.has_invalidation
             && matches!(entry.kind, CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_)))
@@ -189,7 +201,7 @@ impl Executor<'_> {
             // Otherwise the worker thread checks the permission when it plans the command.
             CommandKind::Data(command) if !is_slow_to_plan(entry.spec, arguments) => {
                 if let Ok(plan) = command.plan(&context, arguments) {
-                    acl::check_plan(self.node.authenticator(), &self.caller, entry.spec, &context, &plan)?;
+                    guard.check_plan((entry.spec, arguments), &context, &plan)?;
                     if let Plan::Wait(_) = plan {
                         return Err(errors::not_in_transaction());
                     }
@@ -224,7 +236,7 @@ impl Executor<'_> {
         let mut route = Route::Shared;
         if let Ok(plan) = &planned {
             databases::check_plan(node, &self.context, plan)?;
-            acl::check_plan(node.authenticator(), &self.caller, spec, &self.context, plan)?;
+            self.guard().check_plan((spec, arguments), &self.context, plan)?;
             route = classify(node, (spec, arguments), plan, &mut self.session.decoded_charge);
         }
         match planned {
@@ -287,7 +299,7 @@ fn write_scope(entry: &CommandEntry) -> WriteScope {
     match entry.kind {
         CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,
         CommandKind::Data(_) => WriteScope::Selected,
-        CommandKind::Server(_) if entry.spec.permission == Some(Permission::ScriptKeys) => WriteScope::Any,
+        CommandKind::Server(ServerCommand::Eval(_)) => WriteScope::Any,
         CommandKind::Server(_) if entry.spec.has(Property::WritesAnyKey) => WriteScope::Selected,
         CommandKind::Server(_) => WriteScope::None,
     }

@@ -5,7 +5,6 @@ use quorate_base::key::Key;
 use quorate_commands::commands::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_net::auth::Verb;
 use quorate_node::limits::CONCURRENT_LOADS_MAX;
 use quorate_node::{LoadedKey, Read, ReadOk};
 
@@ -24,11 +23,12 @@ impl Executor<'_> {
         if others > 0 {
             return Ok(others);
         }
-        let may_read = |key: &Key| acl::is_key_allowed(&self.caller, Verb::Read, key.into());
         let (mut keys, mut ends) = (Vec::new(), Vec::new());
         for frame in frames.iter().take_while(|frame| reads_through(frame)) {
-            let read = frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok());
-            keys.extend(read.filter(may_read));
+            // A command that will be refused must not cause requests to the origin.
+            if self.caller.as_ref().is_ok_and(|caller| acl::dry_run(caller, &self.context, frame).is_ok()) {
+                keys.extend(frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok()));
+            }
             ends.push(keys.len());
             if keys.len() >= CONCURRENT_LOADS_MAX {
                 break;

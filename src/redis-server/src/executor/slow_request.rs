@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_base::integer::parse_integer;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::spec::{KeyPositions, Permission};
+use quorate_commands::commands::spec::KeyPositions;
 use quorate_commands::limits::SCRIPT_BYTES_MAX;
 use quorate_commands::lua::sha1_hex;
 use quorate_commands::protocol::parse::Frame;
@@ -91,7 +91,8 @@ fn script_name(frame: &Frame) -> Option<String> {
         CommandKind::Server(ServerCommand::Eval(variant)) if variant.source == ScriptSource::Text => {
             Some(sha1_hex(script))
         }
-        _ => (entry.spec.permission == Some(Permission::ScriptKeys)).then(|| printable(script)),
+        CommandKind::Server(ServerCommand::Eval(_)) => Some(printable(script)),
+        _ => None,
     }
 }
 

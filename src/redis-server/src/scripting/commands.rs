@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::try_join;
+use quorate_auth::{Caller, Denied};
 use quorate_base::integer::parse_integer;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::commands::args::is_keyword;
@@ -15,7 +16,6 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::functions::Libraries;
-use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::{Instant, timeout_at};
 
@@ -104,7 +104,7 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
         return Vec::new();
     }
     let context = call.context;
-    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
+    let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);
     let steps: Vec<_> = work.into_iter().map(|work| JobStep::new(context, work)).collect();
     let job = job(call, caller, steps);
     if call.session.listener_kind == ListenerKind::Standalone
@@ -157,7 +157,7 @@ pub(crate) async fn transaction(
         };
         steps.push(JobStep::new(context, work));
     }
-    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
+    let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);
     let job = ScriptJob { watched, is_transaction: true, deadline, ..job(call, caller, steps) };
     call.shared.scripts.run(call.node, Arc::new(job)).await
 }
@@ -270,7 +270,7 @@ async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
         .scripts
         .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))
         .await?;
-    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text), call.session.token()).await?;
+    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text), &call.session.share()).await?;
     call.shared.scripts.add_to_cache(&script);
     Ok(Value::Bulk(script.sha.clone().into()))
 }

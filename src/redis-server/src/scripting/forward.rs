@@ -17,7 +17,6 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::auth::Caller;
 use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{DelegatedProposal, Delegation};
 use quorate_state::command::ProposalTag;
@@ -33,7 +32,7 @@ use crate::command_table::CommandKind;
 use crate::limits::SCRIPT_EXTENSION_MAX;
 use crate::{RespShared, acl, command_table};
 
-/// Response tag: nothing was changed, because the receiver does not know the token or the job failed.
+/// Response tag: nothing was changed, because the receiver does not know the user or the job failed.
 const NOT_EXECUTED: u8 = 0;
 /// Response tag: the steps were executed, and their replies follow.
 const EXECUTED: u8 = 1;
@@ -45,8 +44,10 @@ const UNKNOWN_OUTCOME: u8 = 3;
 /// A request to run one client's scripts on another node.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ForwardRequest {
-    /// The id of the client's token.
-    grant: Option<String>,
+    /// The id of the client's user.
+    user: u64,
+    /// The version of the sender's user registry. A receiver with an older one could allow what has been revoked.
+    users_version: u64,
     namespace: u16,
     is_resp3: bool,
     timeout_ms: u64,
@@ -95,11 +96,7 @@ pub(super) async fn run(
     let first = steps.first()?.keys.first()?;
     let group = node.group_of(first).ok().filter(|&group| !node.storage().leads(group))?;
     let (leader, _) = node.leader_of(first).filter(|(leader, _)| *leader != node.id())?;
-    let grant = match &job.actor.caller {
-        Ok(Caller::Trusted) => None,
-        Ok(Caller::Granted(grant)) => Some(grant.id.clone()),
-        Err(_) => return None,
-    };
+    let user = job.actor.caller.as_ref().ok()?.id();
     let is_read_only = steps.iter().all(JobStep::is_read_only);
     let proposal = (!is_read_only).then(|| node.delegate(group));
     // The leader extends the deadline of a command on large values. The call still ends if that node fails.
@@ -111,7 +108,8 @@ pub(super) async fn run(
     // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
         let request = ForwardRequest {
-            grant: grant.clone(),
+            user,
+            users_version: node.authenticator().version(),
             namespace: context.namespace,
             is_resp3: protocol == RespVersion::Resp3,
             // The leader gives up first, so that its refusal arrives before the deadline makes the outcome unknown.
@@ -231,14 +229,19 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let (Some(node), Ok(request)) = (shared.node(), Decoder::new(message).value::<ForwardRequest>()) else {
         return not_executed();
     };
-    let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
+    if node.authenticator().version() < request.users_version {
+        return not_executed();
+    }
+    let Ok(caller) = node.authenticator().delegated(request.user, acl::now(clock::wall_ms())) else {
+        return not_executed();
+    };
     let context = Context {
         namespace: request.namespace,
         databases: node.namespaces().databases(),
         value_bytes_max: shared.config.value_max,
         wall_ms: clock::wall_ms(),
         seed: 0,
-        caller: caller.number(),
+        caller: caller.id(),
     };
     let mut steps = Vec::with_capacity(request.steps.len());
     for step in request.steps {
@@ -280,15 +283,6 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     }
 }
 
-/// Resolves a forwarded token id to a caller, or returns `None` if this node does not accept the token.
-fn caller(node: &ClusterNode, grant: Option<&str>) -> Option<Caller> {
-    let authenticator = node.authenticator();
-    let Some(id) = grant else { return (!authenticator.is_enabled()).then_some(Caller::Trusted) };
-    let grant = authenticator.grant_by_id(id)?;
-    authenticator.recheck(&grant, acl::now(clock::wall_ms())).ok()?;
-    Some(Caller::Granted(grant))
-}
-
 impl ForwardedScript {
     fn script(&self, shared: &RespShared) -> Result<Arc<Script>, Value> {
         if let Some(cached) = shared.scripts.cached(&self.sha) {
@@ -322,7 +316,7 @@ mod tests {
     #[test]
     fn forward_request_round_trips() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
-        for (grant, text) in [(None, None), (Some("root".to_owned()), Some(bytes("return 1")))] {
+        for (user, text) in [(0, None), (u64::MAX, Some(bytes("return 1")))] {
             let script = ForwardedScript {
                 is_read_only: true,
                 sha: "ab".to_owned(),
@@ -335,9 +329,16 @@ mod tests {
             let steps = vec![ForwardedStep::Script(script), command];
             let id = ProposalId { sender: Sender { node: 2, incarnation: 9 }, sequence: 4 };
             let tag = ProposalTag { id, acknowledged_below: 1, acknowledged: vec![3] };
-            let proposal = grant.is_some().then_some((5, tag));
-            let request =
-                ForwardRequest { grant, namespace: 7, is_resp3: true, timeout_ms: 5_000, proposal, steps };
+            let proposal = (user > 0).then_some((5, tag));
+            let request = ForwardRequest {
+                user,
+                users_version: 3,
+                namespace: 7,
+                is_resp3: true,
+                timeout_ms: 5_000,
+                proposal,
+                steps,
+            };
             let decode = |encoded| Decoder::new(encoded).value::<ForwardRequest>();
             assert_eq!(decode(request.encode()).unwrap(), request);
             let encoded = request.encode();

@@ -13,7 +13,6 @@ use quorate_commands::commands::glob::Glob;
 use quorate_commands::lua::{self, CalledFunction, Script};
 use quorate_commands::protocol::Value;
 use quorate_common::functions::{FunctionInfo, Libraries, Library, owner_of};
-use quorate_net::auth::{Caller, Verb};
 use quorate_node::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_state::rdb::{dump_libraries, load_libraries};
 use tokio::time::Instant;
@@ -106,6 +105,7 @@ impl LibraryView {
     /// Applies a `FUNCTION` command of a transaction to this view only. The command itself runs after the commit, and reports
     /// its errors then, but a later `FCALL` must already see its effect.
     pub(super) async fn preview(&mut self, call: &Call<'_>, namespace: NamespaceId, arguments: &[Bytes]) {
+        let Ok(()) = check_ownership(call, namespace) else { return };
         let Ok(Some(change)) = Change::parse(call, arguments).await else { return };
         let Ok(libraries) = self.libraries(call).await else { return };
         let mut changed = Libraries::clone(libraries);
@@ -115,22 +115,21 @@ impl LibraryView {
     }
 }
 
-/// Refuses the libraries of a namespace that has its own to a client without any rule for that namespace.
+/// Refuses the libraries of a namespace that has its own to a user that is limited to other namespaces.
 fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
-    if owner_of(namespace) == DEFAULT_NAMESPACE || !call.node.authenticator().is_enabled() {
-        return Ok(());
-    }
-    let is_allowed = call.session.grant.clone().map(Caller::Granted).is_some_and(|caller| {
-        caller.check_cluster(Verb::Admin).is_ok()
-            || caller.has_rule(|rule| {
-                rule.covers_some(Verb::Read, namespace) || rule.covers_some(Verb::Write, namespace)
-            })
-    });
-    if is_allowed {
+    if owner_of(namespace) == DEFAULT_NAMESPACE { Ok(()) } else { check_ownership(call, namespace) }
+}
+
+/// Refuses a change of libraries unless the user holds every namespace that calls them. A function runs with the
+/// permissions of its caller.
+fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
+    let is_held =
+        |held: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && held.contains(&namespace);
+    if call.session.caller.as_ref().is_some_and(|caller| caller.namespaces().is_none_or(is_held)) {
         return Ok(());
     }
     Err(Value::Error(
-        "NOPERM this user has no permissions to access the functions of this database".to_owned(),
+        "NOPERM this user is limited to other databases than those that use these functions".to_owned(),
     ))
 }
 
@@ -145,6 +144,7 @@ pub(crate) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     let namespace = call.context.namespace;
     if let Some(change) = Change::parse(call, call.arguments).await? {
         databases::check_exists(call.node, namespace)?;
+        check_ownership(call, namespace)?;
         let may_repeat = is_sent_to_all_masters(call);
         call.node.functions().update(|libraries| change.apply(libraries, namespace, may_repeat)).await??;
         return Ok(match change {

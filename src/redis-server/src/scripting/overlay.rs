@@ -14,6 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_auth::{Caller, Denied};
 use quorate_base::key::Key;
 use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_base::mutant;
@@ -21,14 +22,13 @@ use quorate_base::slot::Slot;
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands;
 use quorate_commands::commands::collections::script_rejection;
-use quorate_commands::commands::spec::DataCommand;
+use quorate_commands::commands::spec::{DataCommand, Spec};
 use quorate_commands::lua::{LimitExceeded, MemoryPolicy, ScriptHost};
 use quorate_commands::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::auth::{Caller, Denied};
 use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, OptimisticTxn, Read, ReadOk};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
@@ -163,7 +163,11 @@ impl Overlay {
     }
 
     /// Executes a data command that is not part of a script.
-    pub(super) fn run_command(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
+    pub(super) fn run_command(
+        &mut self,
+        command: &'static DataCommand,
+        arguments: &[Bytes],
+    ) -> Result<Value, Value> {
         self.memory.record_command(&command.spec);
         self.run(command, arguments)
     }
@@ -427,13 +431,6 @@ impl Overlay {
             CommandKind::Server(ServerCommand::Ping) => Ok(connection::ping(&args[1..])),
             CommandKind::Server(ServerCommand::Time) => Ok(server::time(self.context.wall_ms)),
             CommandKind::Server(command @ (ServerCommand::Publish | ServerCommand::Spublish)) => {
-                acl::check_command(
-                    self.node.authenticator(),
-                    &self.actor.caller,
-                    entry.spec,
-                    &self.context,
-                    &args[1..],
-                )?;
                 self.charge_arguments(args)?;
                 self.messages.push(Message {
                     is_shard: command == ServerCommand::Spublish,
@@ -480,24 +477,35 @@ impl Overlay {
         {
             return Err(Value::err(READ_ONLY));
         }
+        self.guard().check_command(entry, &self.context, args)?;
         Ok(entry)
     }
 
-    fn plan(&self, command: &DataCommand, arguments: &[Bytes]) -> Result<Plan, Value> {
-        let context = Context { seed: random::bits64(), ..self.context };
-        let plan = command.plan(&context, arguments)?;
-        databases::check_plan(&self.node, &context, &plan)?;
-        acl::check_plan(self.node.authenticator(), &self.actor.caller, &command.spec, &self.context, &plan)?;
-        Ok(plan)
+    fn guard(&self) -> acl::Guard<'_> {
+        let (authenticator, caller) = (self.node.authenticator(), &self.actor.caller);
+        acl::Guard { authenticator, caller, client: None, is_in_transaction: false }
     }
 
     /// Executes a data command against the overlay.
     ///
     /// # Errors
     /// The error reply if the command was not executed.
-    pub(super) fn run(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
+    fn run(&mut self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
+        self.run_for((&command.spec, arguments), command, arguments)
+    }
+
+    /// Like [`Self::run`], for a command that may be a step of the one that the client has `called`.
+    fn run_for(
+        &mut self,
+        called: (&'static Spec, &[Bytes]),
+        command: &DataCommand,
+        arguments: &[Bytes],
+    ) -> Result<Value, Value> {
         self.check_time().map_err(Value::err)?;
-        let plan = self.plan(command, arguments)?;
+        let context = Context { seed: random::bits64(), ..self.context };
+        let plan = command.plan(&context, arguments)?;
+        databases::check_plan(&self.node, &context, &plan)?;
+        self.guard().check_plan(called, &context, &plan)?;
         match plan {
             Plan::Immediate(value) => Ok(value),
             Plan::Read { reads, builder } => {
@@ -527,7 +535,7 @@ impl Overlay {
             }
             Plan::Steps(steps) => {
                 let savepoint = self.savepoint();
-                let reply = steps.run(&mut |name, arguments| self.step(name, &arguments));
+                let reply = steps.run(&mut |name, arguments| self.step(called, name, &arguments));
                 if reply.is_err() {
                     self.rollback(savepoint);
                 } else if let Some(name) = store_event_name(command.spec.name) {
@@ -553,10 +561,15 @@ impl Overlay {
         Ok(found)
     }
 
-    fn step(&mut self, name: &str, arguments: &[Bytes]) -> Result<Value, Value> {
+    fn step(
+        &mut self,
+        called: (&'static Spec, &[Bytes]),
+        name: &str,
+        arguments: &[Bytes],
+    ) -> Result<Value, Value> {
         let command =
             commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
-        match self.run(command, arguments)? {
+        match self.run_for(called, command, arguments)? {
             failed @ Value::Error(_) => Err(failed),
             reply => Ok(reply),
         }
@@ -682,13 +695,7 @@ impl ScriptHost for Overlay {
     }
 
     fn may_call(&self, args: &[Bytes]) -> Option<bool> {
-        let entry = command_table::find(&args[0])?;
-        let authenticator = self.node.authenticator();
-        let may =
-            acl::check_command(authenticator, &self.actor.caller, entry.spec, &self.context, &args[1..]);
-        Some(match entry.kind {
-            CommandKind::Data(command) => may.is_ok() && self.plan(command, &args[1..]).is_ok(),
-            CommandKind::Server(_) => may.is_ok(),
-        })
+        command_table::find(&args[0])?;
+        Some(self.actor.caller.as_ref().is_ok_and(|caller| acl::dry_run(caller, &self.context, args).is_ok()))
     }
 }

@@ -18,7 +18,6 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::auth::{Caller, Verb};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
@@ -368,8 +367,8 @@ impl ScriptScheduler {
                 overlay.set_deadline(extended);
             }
             let run_by = overlay.deadline();
-            let token = jobs[0].actor.caller.as_ref().map_or("", Caller::name).to_owned();
-            let owner = Owner { token, is_long };
+            let user = jobs[0].actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default();
+            let owner = Owner { user, is_long };
             let executed =
                 self.on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
             let ((mut overlay, results), thread) = executed.await.map_err(not_committed)?;
@@ -452,8 +451,7 @@ impl ScriptJob {
 
     /// Returns whether the job cannot change a key, by its commands and flags or by its caller's permissions.
     fn is_read_only(&self) -> bool {
-        let may_write = |caller: &Caller| caller.has_rule(|rule| rule.has_verb(Verb::Write));
-        self.steps.iter().all(JobStep::is_read_only) || !self.actor.caller.as_ref().is_ok_and(may_write)
+        self.steps.iter().all(JobStep::is_read_only) || !crate::acl::may_write(&self.actor.caller)
     }
 
     fn is_slow_to_plan(&self) -> bool {

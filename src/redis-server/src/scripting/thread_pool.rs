@@ -38,15 +38,15 @@ impl Default for WorkerPool {
 /// The clients that have one share of the pool in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Owner {
-    /// The token's ID, which is empty without authentication.
-    pub(super) token: String,
+    /// The user's [share](quorate_auth::User::share).
+    pub(super) user: String,
     /// Whether the work is a command on large values, which may run far longer than a script.
     pub(super) is_long: bool,
 }
 
 impl Owner {
     pub(super) fn of(session: &Session) -> Self {
-        Self { token: session.token().to_owned(), is_long: false }
+        Self { user: session.share(), is_long: false }
     }
 }
 

@@ -4,33 +4,26 @@ use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::errors;
 use quorate_commands::protocol::Value;
-use quorate_net::auth::Verb;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_state::command::{Invalidation, Tags};
 use tokio::time::Instant;
 
 use super::Call;
-use crate::acl;
 
 /// `CACHE.INVALIDATE TAG tag …` or `CACHE.INVALIDATE PREFIX prefix`: invalidates all keys with one of the
 /// tags or with the prefix.
 pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
     let namespace = call.context.namespace;
-    let (all, covered): (Vec<_>, &[u8]) = match call.arguments {
+    let all = match call.arguments {
         [arg, tags @ ..] if is_keyword(arg, "tag") && !tags.is_empty() => match Tags::of(tags) {
-            // Any key may have the tag, so this needs write permission for the whole namespace.
-            Ok(_) => (tags.iter().map(|tag| Invalidation::Tag(namespace, tag.clone())).collect(), b""),
+            Ok(_) => tags.iter().map(|tag| Invalidation::Tag(namespace, tag.clone())).collect(),
             Err(error) => return Value::err(error),
         },
         [arg, prefix] if is_keyword(arg, "prefix") && prefix.len() <= KEY_BYTES_MAX => {
-            (vec![Invalidation::Prefix(namespace, prefix.clone())], prefix)
+            vec![Invalidation::Prefix(namespace, prefix.clone())]
         }
         _ => return syntax_error(),
     };
-    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
-    if !caller.is_ok_and(|caller| caller.check_prefix(Verb::Write, namespace, covered).is_ok()) {
-        return Value::Error(acl::NO_KEY.to_owned());
-    }
     match call.node.invalidate(all, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
         Ok(()) => Value::OK,
         Err(error) => errors::to_reply(&error),

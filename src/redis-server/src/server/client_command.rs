@@ -259,7 +259,7 @@ fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
             && filter.max_age_seconds.is_none_or(|age| client.age_seconds() >= age)
             && filter.addr.as_ref().is_none_or(|addr| *addr == client.addr.to_string())
             && filter.local.as_ref().is_none_or(|local| *local == client.local.to_string())
-            && filter.user.as_ref().is_none_or(|user| user.as_bytes() == *client.user.lock())
+            && filter.user.as_ref().is_none_or(|user| *user == client.user())
     };
     let clients = call.shared.clients(call.session.listener_kind);
     let all = clients.all();

@@ -1,12 +1,14 @@
 //! `CONFIG`: settings under their Redis names.
 //!
-//! The slow log settings and the size of the tracking table can be changed at runtime, for this node only.
-//! The limits on memory and connections, the eviction policy and keyspace events change for the whole cluster, and persist.
+//! The settings of the slow log and the ACL log, `acl-pubsub-default` and the size of the tracking table can be changed at runtime, for this node only.
+//! The limits on memory and connections, the eviction policy, keyspace events and the password change for the whole cluster, and persist.
 //! All other settings are read-only and come from startup options.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_auth::DEFAULT_USER;
+use quorate_auth::limits::ACL_LOG_ENTRIES_MAX;
 use quorate_cluster::{SettingChanges, TinyMemory};
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
@@ -26,11 +28,15 @@ const HELP: &[&str] = &[
     "    Return the settings that match the patterns.",
     "SET <name> <value> [<name> <value> ...]",
     "    Changes slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
-    "    Changes maxmemory, maxmemory-policy, maxmemory-clients, maxclients and notify-keyspace-events in the whole cluster.",
+    "    Changes maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass in the whole cluster.",
     "RESETSTAT",
     "    Reset the statistics of INFO. The counters of /metrics are not affected.",
 ];
 
+const REDACTED: &str = "(redacted)";
+const REQUIREPASS: &str = "requirepass";
+const ACL_LOG_MAX_LEN: &str = "acllog-max-len";
+const PUBSUB_DEFAULT: &str = "acl-pubsub-default";
 const DATABASES: &str = "databases";
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_MAX_LEN: &str = "slowlog-max-len";
@@ -39,7 +45,7 @@ const CLIENTS_MAX: &str = "maxclients";
 const CLIENT_BYTES_MAX: &str = "maxmemory-clients";
 const TRACKED_MAX: &str = "tracking-table-max-keys";
 
-pub(super) async fn run(call: &Call<'_>) -> Value {
+pub(super) async fn run(call: &mut Call<'_>) -> Value {
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), arguments) {
@@ -70,7 +76,16 @@ fn table(call: &Call<'_>) -> SettingTable {
     };
     let slower_than_us = slow.threshold().map_or("-1".to_owned(), |from| from.as_micros().to_string());
     let text = str::to_owned;
+    let authenticator = call.node.authenticator();
+    let has_password =
+        authenticator.subscribe().borrow().get(DEFAULT_USER).is_some_and(|user| !user.accepts_any_password());
     vec![
+        (
+            PUBSUB_DEFAULT,
+            text(if authenticator.has_all_channels() { "allchannels" } else { "resetchannels" }),
+        ),
+        ("aclfile", config.acl_file.as_ref().map(|file| file.display().to_string()).unwrap_or_default()),
+        (ACL_LOG_MAX_LEN, authenticator.log().max_len().to_string()),
         ("appendfsync", text("always")),
         ("appendonly", text("yes")),
         ("bind", address.map(|address| address.ip().to_string()).unwrap_or_default()),
@@ -84,7 +99,10 @@ fn table(call: &Call<'_>) -> SettingTable {
         (POLICY, text(maxmemory_policy(call))),
         (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
+        ("protected-mode", text(if config.protected_mode { "yes" } else { "no" })),
         ("proto-max-bulk-len", config.value_max.to_string()),
+        // Only the hash is stored.
+        (REQUIREPASS, text(if has_password { REDACTED } else { "" })),
         ("save", String::new()),
         (SLOWER_THAN, slower_than_us),
         (SLOWLOG_MAX_LEN, slow.max_len().to_string()),
@@ -125,15 +143,21 @@ enum SettingChange {
     SlowerThan(Option<Duration>),
     SlowlogMaxLen(usize),
     TrackedMax(usize),
+    AclLogMaxLen(usize),
+    AllChannels(bool),
+    Password(Bytes),
     /// A setting of the cluster under its own name, and its new value.
     Cluster(&'static str, Option<String>),
 }
 
 /// Applies all changes, or none if one is invalid.
-async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
+async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
     let changes = parse_changes(&table(call), pairs)?;
     let mut cluster_wide = SettingChanges::new();
     for change in &changes {
+        if let SettingChange::Password(password) = change {
+            super::acl::set_default_password(call, password).await?;
+        }
         if let SettingChange::Cluster(name, value) = change {
             cluster_wide.insert((*name).to_owned(), value.clone());
         }
@@ -153,7 +177,9 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
             SettingChange::SlowerThan(from) => slow.set_threshold(from),
             SettingChange::SlowlogMaxLen(max_len) => slow.set_max_len(max_len),
             SettingChange::TrackedMax(keys_max) => call.shared.tracker.set_keys_max(keys_max),
-            SettingChange::Cluster(..) => {}
+            SettingChange::AclLogMaxLen(max_len) => call.node.authenticator().log().set_max_len(max_len),
+            SettingChange::AllChannels(has_all) => call.node.authenticator().set_all_channels(has_all),
+            SettingChange::Cluster(..) | SettingChange::Password(_) => {}
         }
     }
     Ok(())
@@ -183,6 +209,20 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
             ),
             SLOWLOG_MAX_LEN => SettingChange::SlowlogMaxLen(in_range(0, SLOW_KEPT_MAX as i64)? as usize),
             TRACKED_MAX => SettingChange::TrackedMax(in_range(1, TRACKED_KEYS_CEILING as i64)? as usize),
+            ACL_LOG_MAX_LEN => SettingChange::AclLogMaxLen(in_range(0, ACL_LOG_ENTRIES_MAX as i64)? as usize),
+            PUBSUB_DEFAULT if is_keyword(value, "allchannels") => SettingChange::AllChannels(true),
+            PUBSUB_DEFAULT if is_keyword(value, "resetchannels") => SettingChange::AllChannels(false),
+            PUBSUB_DEFAULT => {
+                return Err(set_error(
+                    name,
+                    "argument(s) must be one of the following: allchannels, resetchannels",
+                ));
+            }
+            // A tool that writes back what it has read must not set a password that everyone knows.
+            REQUIREPASS if value == REDACTED => {
+                return Err(set_error(name, "this text stands for a hidden password"));
+            }
+            REQUIREPASS => SettingChange::Password(value.clone()),
             MAX_BYTES => SettingChange::Cluster(MEMORY_MAX, memory()?),
             CLIENT_BYTES_MAX => SettingChange::Cluster("client-memory-max", memory()?),
             CLIENTS_MAX => {

@@ -1,18 +1,16 @@
 //! Connection commands: `HELLO`, `AUTH`, `PING`, `ECHO`, `SELECT`, `RESET`, `QUIT` and similar.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use quorate_auth::acl_log::Denial;
+use quorate_auth::{DEFAULT_USER, Denied, GuardedProtocol};
 use quorate_commands::commands::args::is_keyword;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_common::config::Consistency;
-use quorate_net::auth;
-use quorate_net::auth::{Denied, Grant};
 
 use super::{Call, client_command, cluster, info, number};
 use crate::acl;
-use crate::client_registry::{ListenerKind, USER_DEFAULT};
+use crate::client_registry::ListenerKind;
 use crate::databases::parse_select;
 
 const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -73,40 +71,34 @@ pub(super) fn readonly(call: &mut Call<'_>, readonly: bool) -> Value {
     Value::OK
 }
 
-/// `AUTH [user] token`. Without `--auth` the default user has no password. So, as in Redis, any password is
-/// accepted if the client names that user.
+/// `AUTH [user] password`.
 pub(super) fn auth(call: &mut Call<'_>) -> Value {
     let arguments = call.arguments;
     match arguments {
-        [token] => sign_in(call, None, token).err().unwrap_or(Value::OK),
-        [user, token] => sign_in(call, Some(user), token).err().unwrap_or(Value::OK),
+        [password] => sign_in(call, None, password).err().unwrap_or(Value::OK),
+        [user, password] => sign_in(call, Some(user), password).err().unwrap_or(Value::OK),
         _ => Value::err("syntax error"),
     }
 }
 
-/// Authenticates the connection with a token. The user must be the token's user or the default user. Clients
-/// send the default user if they have only a password.
-fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<(), Value> {
-    let authenticator = call.node.authenticator();
-    let is_default = user.is_none_or(|user| user == USER_DEFAULT);
-    if !authenticator.is_enabled() {
-        return match user {
-            Some(_) if is_default => Ok(()),
-            Some(_) => Err(acl::denied_reply(&Denied::Invalid)),
-            None => Err(Value::err(NO_PASSWORD)),
-        };
+/// Authenticates the connection. After a failure it keeps its user.
+fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<(), Value> {
+    let (authenticator, client, wall_ms) =
+        (call.node.authenticator(), &call.session.client, call.context.wall_ms);
+    let result = authenticator.authenticate(user, password, client.addr.ip(), acl::now(wall_ms));
+    authenticator.count(GuardedProtocol::Resp, result.as_ref().err());
+    if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {
+        let denial = Denial::new("auth", "toplevel", b"AUTH", user.unwrap_or(DEFAULT_USER.as_bytes()));
+        authenticator.log().record(denial, &client.info_line(), wall_ms);
     }
-    let result =
-        authenticator.authenticate(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
-    let user_matches =
-        |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
-    let result = result.and_then(|grant| if user_matches(&grant) { Ok(grant) } else { Err(Denied::Invalid) });
-    authenticator.count(auth::GuardedProtocol::Resp, result.as_ref().err());
-    let grant = result.map_err(|denied| acl::denied_reply(&denied))?;
+    let caller = result.map_err(|denied| acl::denied_reply(&denied))?;
+    if user.is_none() && caller.accepts_any_password() {
+        return Err(Value::err(NO_PASSWORD));
+    }
     if let Some(ticket) = &call.session.ticket {
-        ticket.authenticate(&auth::Caller::Granted(grant.clone())).map_err(Value::err)?;
+        ticket.authenticate(&caller.connection_share()).map_err(Value::err)?;
     }
-    call.session.sign_in(grant);
+    call.session.sign_in(caller);
     Ok(())
 }
 
@@ -121,9 +113,9 @@ struct HelloOptions {
 /// `HELLO`: applies all of its options, or none of them.
 pub(super) fn hello(call: &mut Call<'_>) -> Result<Value, Value> {
     let hello = parse_hello_options(call.arguments)?;
-    if let Some((user, token)) = &hello.user {
-        sign_in(call, Some(user), token)?;
-    } else if call.node.authenticator().is_enabled() && call.session.grant.is_none() {
+    if let Some((user, password)) = &hello.user {
+        sign_in(call, Some(user), password)?;
+    } else if call.session.caller.is_none() {
         return Err(Value::Error(NO_AUTH_HELLO.to_owned()));
     }
     if let Some(protocol) = hello.protocol {
@@ -146,8 +138,8 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
     };
     while let Some((option, rest)) = options.split_first() {
         options = match rest {
-            [user, token, rest @ ..] if is_keyword(option, "auth") => {
-                hello.user = Some((user.clone(), token.clone()));
+            [user, password, rest @ ..] if is_keyword(option, "auth") => {
+                hello.user = Some((user.clone(), password.clone()));
                 rest
             }
             [name, rest @ ..] if is_keyword(option, "setname") => {

@@ -4,12 +4,12 @@
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_auth::Right;
 use quorate_base::key::NamespaceId;
 use quorate_cluster::limits::VIEW_TIMEOUT;
 use quorate_commands::REDIS_VERSION;
 use quorate_commands::commands::args::is_keyword;
 use quorate_commands::protocol::Value;
-use quorate_net::auth::Verb;
 use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
 use tokio::time::Instant;
 
@@ -69,9 +69,10 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     Value::Verbatim(text)
 }
 
+/// The statistics cover all namespaces, so a user that is limited to some needs a right to see them.
 fn may_see_metrics(call: &Call<'_>) -> bool {
     call.session.client.is_allowed(|caller| {
-        caller.check_cluster(Verb::Metrics).is_ok() || caller.check_cluster(Verb::Admin).is_ok()
+        caller.namespaces().is_none() || caller.has_right(Right::Metrics) || caller.has_right(Right::Admin)
     })
 }
 
@@ -258,8 +259,7 @@ async fn keys(call: &Call<'_>) -> InfoLines {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
     };
     let is_visible = |number: NamespaceId| {
-        let may_read =
-            call.session.client.is_allowed(|caller| caller.check_prefix(Verb::Read, number, b"").is_ok());
+        let may_read = call.session.client.is_allowed(|caller| caller.may_read_all(number, b""));
         number < call.context.databases && (may_read || may_see_metrics(call))
     };
     match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {

@@ -1,9 +1,10 @@
 //! Connection and server commands: their dispatch and shared helpers.
 
+pub(crate) mod acl;
 mod cache_commands;
 mod client_command;
 mod cluster;
-mod command_and_acl;
+mod command;
 mod config;
 pub(crate) mod connection;
 mod info;
@@ -46,13 +47,13 @@ pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) ->
 /// Executes a server command. Returns `None` if it has no reply.
 pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
-        ServerCommand::Acl => command_and_acl::acl(call),
+        ServerCommand::Acl => flatten(acl::run(call).await),
         ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
         ServerCommand::CacheInvalidate => cache_commands::invalidate(call).await,
         ServerCommand::Client => return client_command::run(call).await,
         ServerCommand::Cluster => flatten(cluster::run(call).await),
-        ServerCommand::Command => command_and_acl::run(call),
+        ServerCommand::Command => command::run(call),
         ServerCommand::Config => config::run(call).await,
         ServerCommand::Debug => misc_commands::debug(call).await,
         ServerCommand::Discard => transaction::discard(call),

@@ -18,7 +18,7 @@ use quorate_common::task_supervision::YieldBudget;
 use quorate_node::KeyEventBatch;
 
 use super::{Call, help, subcommand_error};
-use crate::acl::may_inspect;
+use crate::acl::rules::may_inspect;
 use crate::command_table::TopicKind;
 use crate::commit_order::COMMIT_ORDER;
 use crate::limits::{MONITORS_MAX, SUBSCRIPTIONS_MAX};

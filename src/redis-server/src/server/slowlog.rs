@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quorate_commands::commands::args::syntax_error;
 use quorate_commands::protocol::Value;
 use quorate_common::trace::{LoggedKey, SlowRequest};
-use quorate_net::auth::Verb;
 
 use super::{Call, help, number, subcommand_error};
 use crate::client_registry::RespClient;
@@ -69,7 +68,7 @@ fn to_value(SlowRequest { entry, key }: SlowRequest, reader: &RespClient) -> Val
 }
 
 fn key_argument(LoggedKey { namespace, mut prefix, bytes }: LoggedKey, reader: &RespClient) -> Value {
-    if !reader.is_allowed(|caller| caller.check_prefix(Verb::Read, namespace, &prefix).is_ok()) {
+    if !reader.is_allowed(|caller| caller.may_read_all(namespace, &prefix)) {
         return Value::text("(redacted)");
     }
     let omitted = bytes - prefix.len();

@@ -10,7 +10,7 @@
 //! A client therefore never caches a value after its invalidation, and gets no invalidation for a change that
 //! its value already includes.
 //!
-//! A client receives invalidations only for keys that its token may read.
+//! A client receives invalidations only for keys that its user may read.
 
 pub(crate) mod session;
 mod table;
@@ -20,13 +20,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_auth::{KeyAccess, Selector};
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_base::slot::slot_of;
 use quorate_base::{GroupId, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::client_memory::ClientMemory;
-use quorate_net::auth::Verb;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSet};
 use table::{CachedKeyState, CachingClients, TrackedKeys};
@@ -71,9 +71,9 @@ impl TrackingClient {
     /// Returns whether the client may read any key of a namespace. `None` stands for all namespaces.
     fn may_read_in(&self, namespace: Option<NamespaceId>) -> bool {
         let Some(namespace) = namespace else { return true };
-        self.mailbox
-            .client
-            .is_allowed(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
+        let may_read =
+            |selector: &Selector| selector.allows_namespace(namespace) && selector.has_keys(KeyAccess::READ);
+        self.mailbox.client.is_allowed(|caller| caller.any_selector(may_read))
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) const AUTH: Setting = Setting {
     name: "auth",
     value: "yes|no",
     default: Some("no"),
-    help: "Require clients to authenticate with a token; needs --root-token-file",
+    help: "Refuse clients without a password or token, even if their user has the flag nopass; needs --root-token-file",
     apply: |s, t| assign(&mut s.node.auth, yes_no(t)),
 };
 pub(super) const ROOT_TOKEN_FILE: Setting = Setting {
@@ -133,7 +133,7 @@ pub(super) const METRICS_OPEN: Setting = Setting {
     name: "metrics-open",
     value: "yes|no",
     default: Some("no"),
-    help: "Serve /metrics without authentication even if --auth is on",
+    help: "Serve /metrics without authentication",
     apply: |s, t| assign(&mut s.node.metrics_open, yes_no(t)),
 };
 pub(super) const ALLOWED_HOSTS: Setting = Setting {

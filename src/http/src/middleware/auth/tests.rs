@@ -76,14 +76,15 @@ fn unlisted_endpoints_require_admin() {
 }
 
 #[test]
-fn only_bearer_tokens_are_accepted() {
+fn bearer_and_basic_credentials_are_accepted() {
     let token_of = |text: &'static str| {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(text))]);
-        super::credential(&headers).map(<[u8]>::to_vec)
+        super::credentials(&headers).map(|given| [given.user.unwrap_or_default(), given.password].concat())
     };
     assert_eq!(token_of("Bearer a_b-c"), Some(b"a_b-c".to_vec()));
     assert_eq!(token_of("bEARER  a "), Some(b"a".to_vec()));
-    for none in ["", "Bearer", "Bearera", "Basic YTpi", "a"] {
+    assert_eq!(token_of("Basic YTpiOmM="), Some(b"ab:c".to_vec()), "the first colon ends the user");
+    for none in ["", "Bearer", "Bearera", "Basic YQ==", "Digest YTpi", "a"] {
         assert_eq!(token_of(none), None, "{none}");
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn add(document: &mut Document) {
     let (body, created) = (document.schema::<TokenBody>(), document.schema::<TokenCreated<'static>>());
     let create = admin(TAG, "createToken", "Create a token")
         .description("The token's secret is returned only in this response.")
-        .json_body(body, json!({ "name": "app", "allow": ["read,write on default prefix user:"] }))
+        .json_body(body, json!({ "name": "app", "allow": ["~user:* +@all -@admin db=default"] }))
         .json_response(201, "The token was created", &[], created)
         .link(201, "showToken", json!({ "id": "$response.body#/id" }))
         .errors(BODY_ERRORS)

@@ -7,18 +7,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Weak;
 
 use bytes::Bytes;
+use quorate_commands::command_info;
 use quorate_commands::commands::spec::Spec;
 use quorate_commands::protocol::Value;
-use quorate_net::auth::Caller;
 use tokio::time::timeout_at;
 
 use super::Overlay;
+use crate::RespShared;
 use crate::client_registry::Clients;
 use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::scripting::scheduler::timed_out;
 use crate::server::{self, Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
-use crate::{RespShared, acl, command_info};
 
 /// The server and the listener through which a job arrived.
 #[derive(Debug, Clone)]
@@ -56,7 +56,6 @@ impl Overlay {
             return Err(Value::err(format_args!("too many arguments for '{}' command", spec.name)));
         }
         let (node, context, arguments) = (&self.node, self.context, &args[1..]);
-        acl::check_command(node.authenticator(), &self.actor.caller, spec, &context, arguments)?;
         self.check_time().map_err(Value::err)?;
         let origin = &self.actor.origin;
         let shared = origin.shared.upgrade().ok_or_else(|| Value::err("the node is shutting down"))?;
@@ -65,8 +64,8 @@ impl Overlay {
             let clients = Clients::new(shared.starting.client_memory().clone());
             let client = clients.register(origin.local, origin.local);
             let mut session = Session::new(client, origin.listener_kind, &shared.config);
-            if let Ok(Caller::Granted(grant)) = &self.actor.caller {
-                session.sign_in(grant.clone());
+            if let Ok(caller) = &self.actor.caller {
+                session.sign_in(caller.clone());
             }
             session.select(context.namespace);
             let mut call = Call { shared: &shared, node, context, session: &mut session, arguments };

@@ -27,7 +27,7 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
         Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0, caller: 0 };
     Arc::new(ScriptJob {
         actor: Actor {
-            caller: Ok(quorate_net::auth::Caller::Trusted),
+            caller: Ok(quorate_auth::Caller::unchecked(quorate_auth::User::open_default())),
             slot: None,
             origin: Origin::remote(Weak::new()),
         },

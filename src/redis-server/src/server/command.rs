@@ -1,14 +1,14 @@
-//! `COMMAND` and `ACL`: introspection, based on the command table and Redis's command metadata.
+//! `COMMAND`: introspection, based on the command table and Redis's command metadata.
 
 use bytes::Bytes;
+use quorate_commands::command_info::{self, BeginSearch, FindKeys, KeySpec};
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::commands::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
 
 use super::{Call, help, subcommand_error};
-use crate::command_info::{BeginSearch, FindKeys, KeySpec};
-use crate::{command_info, command_table};
+use crate::command_table;
 
 const HELP: &[&str] = &[
     "(no subcommand)",
@@ -44,7 +44,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
         (b"list", filter) => list(filter),
         (b"getkeys", [_, _, ..]) => keys(arguments, |key, _| key),
         (b"getkeysandflags", [_, _, ..]) => {
-            keys(arguments, |key, flags| Value::Array(vec![key, simple_string_set(&flags)]))
+            keys(arguments, |key, flags| Value::Array(vec![key, simple_string_set(flags)]))
         }
         (b"help", []) => help("COMMAND", HELP),
         _ => subcommand_error("COMMAND", subcommand),
@@ -98,7 +98,7 @@ fn key_spec_value(key_spec: &KeySpec) -> Value {
     ])
 }
 
-fn map(pairs: Vec<(&'static str, Value)>) -> Value {
+pub(super) fn map(pairs: Vec<(&'static str, Value)>) -> Value {
     Value::Map(pairs.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
 }
 
@@ -176,7 +176,7 @@ fn list(filter: &[Bytes]) -> Value {
 }
 
 /// Returns the supported commands in an ACL category, or `None` if the category is unknown.
-fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
+pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
     let category = command_info::CATEGORIES.iter().find(|known| is_keyword(category, known))?;
     let names = command_table::all_specs().map(|spec| spec.name);
     let is_in =
@@ -185,7 +185,7 @@ fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
 }
 
 /// Returns the keys of the command in `args`. `to_value` formats one key with its flags.
-fn keys(args: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
+fn keys(args: &[Bytes], to_value: impl Fn(Value, &[&'static str]) -> Value) -> Value {
     let Some(info) = command_info::for_call(args) else { return Value::err("Invalid command specified") };
     if info.keys.is_empty() {
         return Value::err("The command has no key arguments");
@@ -193,45 +193,11 @@ fn keys(args: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) ->
     if !info.accepts_arity(args.len()) {
         return Value::err("Invalid number of arguments specified for command");
     }
-    let key = |(key, flags): (&Bytes, &Vec<_>)| to_value(Value::Bulk(key.clone()), key_flags(args, flags));
+    let key = |(key, flags): (&Bytes, _)| to_value(Value::Bulk(key.clone()), flags);
     match info.keys(args) {
         Some(keys) if !keys.is_empty() || info.has_optional_keys() => {
             Value::Array(keys.into_iter().map(key).collect())
         }
         _ => Value::err("Invalid arguments specified for command"),
-    }
-}
-
-/// Returns the access flags of a key. `SET` reads its key only with the `GET` option.
-fn key_flags(args: &[Bytes], flags: &[&'static str]) -> Vec<&'static str> {
-    let is_plain_set = is_keyword(&args[0], "set") && !args[3..].iter().any(|arg| is_keyword(arg, "get"));
-    if is_plain_set {
-        return vec!["OW", "update"];
-    }
-    flags.iter().copied().filter(|flag| *flag != "variable_flags").collect()
-}
-
-const ACL_HELP: &[&str] = &[
-    "CAT [<category>]",
-    "    List the command categories, or the commands in one.",
-    "WHOAMI",
-    "    Return the user of this connection's token.",
-];
-
-/// `ACL CAT|WHOAMI|HELP`. Users and permissions are defined by tokens, which `quorate token` manages.
-pub(super) fn acl(call: &Call<'_>) -> Value {
-    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
-    match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
-        (b"whoami", []) => Value::Bulk(Bytes::from(call.session.user().to_owned())),
-        (b"cat", []) => Value::Array(command_info::CATEGORIES.map(Value::text).to_vec()),
-        (b"cat", [category]) => match in_category(category) {
-            Some(names) => Value::Array(names.into_iter().map(Value::text).collect()),
-            None => {
-                let category = crate::reply::quoted(category);
-                Value::err(format_args!("Unknown category '{category}'"))
-            }
-        },
-        (b"help", []) => help("ACL", ACL_HELP),
-        _ => subcommand_error("ACL", subcommand),
     }
 }

@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use quorate_commands::commands::commands;
-use quorate_commands::commands::spec::Spec;
+
+use crate::commands::args::is_keyword;
+use crate::commands::commands;
+use crate::commands::spec::Spec;
 
 /// The embedded metadata table. Its first lines describe the format.
 const COMMAND_INFO_TSV: &str = include_str!("command_info.tsv");
@@ -19,53 +21,68 @@ type Tokens = Vec<&'static str>;
 
 /// The metadata of one command.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct CommandInfo {
+pub struct CommandInfo {
+    /// The name in lower case. The name of a subcommand has the form `object|encoding`.
+    pub name: &'static str,
     /// The number of arguments, the name included. A negative number means at least that many.
-    pub(crate) arity: i64,
-    pub(crate) flags: Tokens,
+    pub arity: i64,
+    /// Flags such as `write` and `noscript`.
+    pub flags: Tokens,
     /// The first key, last key and step. These cannot describe every command's keys; `keys` can.
-    pub(crate) positions: [i64; 3],
+    pub positions: [i64; 3],
     /// The categories that `ACL CAT` lists the command in, such as `string`.
-    pub(crate) categories: Tokens,
+    pub categories: Tokens,
     /// Command tips: how a cluster client should route the command, and whether the reply is deterministic.
-    pub(crate) tips: Tokens,
-    pub(crate) keys: Vec<KeySpec>,
+    pub tips: Tokens,
+    /// Where the keys are among the arguments.
+    pub keys: Vec<KeySpec>,
 }
 
 /// A Redis key specification: one run of keys among a command's arguments.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct KeySpec {
-    pub(crate) begin: BeginSearch,
-    pub(crate) find: FindKeys,
-    pub(crate) flags: Tokens,
+pub struct KeySpec {
+    /// Where the keys start.
+    pub begin: BeginSearch,
+    /// Which of the following arguments are keys.
+    pub find: FindKeys,
+    /// How the command uses the keys, such as `access` and `update`.
+    pub flags: Tokens,
 }
 
 /// The `begin_search` step of a key specification: where the keys start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BeginSearch {
+pub enum BeginSearch {
     /// The keys start at this argument index. The command name is argument 0.
     Index(i64),
     /// The keys start after this keyword, which is searched for from the given index.
     Keyword(&'static str, i64),
+    /// Only the command can tell.
     Unknown,
 }
 
 /// The `find_keys` step of a key specification. Indexes are relative to the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FindKeys {
+pub enum FindKeys {
     /// The arguments up to `last`, which counts from the end if negative. If `last` is negative and `limit`
     /// is above 1, only the first `1 / limit` of the arguments are keys.
     Range {
+        /// The index of the last key.
         last: i64,
+        /// The step from one key to the next.
         step: i64,
+        /// The divisor of the number of arguments.
         limit: i64,
     },
     /// The argument at `count` gives the number of keys.
     Counted {
+        /// The index of the number of keys.
         count: i64,
+        /// The index of the first key.
         first: i64,
+        /// The step from one key to the next.
         step: i64,
     },
+    /// Only the command can tell.
     Unknown,
 }
 
@@ -88,6 +105,7 @@ fn derive(spec: &Spec) -> Option<(&'static str, CommandInfo)> {
         flags: [&[mode], spec.key_flags?].concat(),
     };
     let info = CommandInfo {
+        name: spec.name,
         arity: spec.arity.into(),
         flags: spec.flags.to_vec(),
         positions: [1, 1, 1],
@@ -99,23 +117,26 @@ fn derive(spec: &Spec) -> Option<(&'static str, CommandInfo)> {
 }
 
 /// Returns a command's metadata. A subcommand is named like `object|encoding`.
-pub(crate) fn by_name(name: &str) -> Option<&'static CommandInfo> {
+pub fn by_name(name: &str) -> Option<&'static CommandInfo> {
     all().get(name)
 }
 
-/// Returns the names of all commands and subcommands, supported or not.
-#[cfg(test)]
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    all().keys().copied()
+/// Returns all commands and subcommands, supported or not, in the order of their names.
+pub fn every() -> impl Iterator<Item = &'static CommandInfo> {
+    all().values()
 }
 
-pub(crate) fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {
+/// Returns whether the command with this name has subcommands.
+pub fn is_container(name: &str) -> bool {
+    let prefix = format!("{name}|");
+    all().range::<&str, _>(&*prefix..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
+}
+
+/// Returns the metadata of the command or subcommand that `args` call. `args[0]` is the command name.
+pub fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {
     let lower = |arg: &Bytes| String::from_utf8_lossy(arg).to_ascii_lowercase();
     let name = lower(args.first()?);
-    let container = format!("{name}|");
-    let is_container =
-        all().range::<&str, _>(&*container..).next().is_some_and(|(next, _)| next.starts_with(&container));
-    if is_container { by_name(&(container + &lower(args.get(1)?))) } else { by_name(&name) }
+    if is_container(&name) { by_name(&format!("{name}|{}", lower(args.get(1)?))) } else { by_name(&name) }
 }
 
 /// Returns the keys that a replicated Redis command may change, or `None` if they are not at fixed positions or the command is
@@ -126,7 +147,7 @@ pub fn changed_keys(args: &[Bytes]) -> Option<Vec<Bytes>> {
 }
 
 /// The categories of commands, in Redis's order.
-pub(crate) const CATEGORIES: &[&str; 21] = &[
+pub const CATEGORIES: &[&str; 21] = &[
     "keyspace",
     "read",
     "write",
@@ -161,7 +182,8 @@ fn parse_line(line: &'static str) -> Option<(&'static str, CommandInfo)> {
     let tips = next_column()?;
     let specs = columns.next()?.split("; ").filter(|key_spec| !key_spec.is_empty());
     let keys = specs.map(parse_key_spec).collect::<Option<_>>()?;
-    Some((name, CommandInfo { arity, flags, positions: positions.try_into().ok()?, categories, tips, keys }))
+    let positions = positions.try_into().ok()?;
+    Some((name, CommandInfo { name, arity, flags, positions, categories, tips, keys }))
 }
 
 fn parse_key_spec(text: &'static str) -> Option<KeySpec> {
@@ -189,23 +211,59 @@ fn parse_key_spec(text: &'static str) -> Option<KeySpec> {
 
 impl CommandInfo {
     /// Returns whether the command accepts this many arguments, including its name.
-    pub(crate) fn accepts_arity(&self, arg_count: usize) -> bool {
+    pub fn accepts_arity(&self, arg_count: usize) -> bool {
         let arg_count = arg_count as i64;
         if self.arity < 0 { arg_count >= -self.arity } else { arg_count == self.arity }
     }
 
-    pub(crate) fn has_optional_keys(&self) -> bool {
+    /// Returns whether a call without keys is valid.
+    pub fn has_optional_keys(&self) -> bool {
         self.flags.contains(&"no_mandatory_keys")
     }
 
     /// Returns the keys among a command's arguments, each with its access flags, or `None` if the key
     /// specifications cannot locate them.
-    pub(crate) fn keys<'a>(&'a self, args: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a Tokens)>> {
+    pub fn keys<'a>(&'a self, args: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a [&'static str])>> {
+        let with_flags = |keys: &'a [Bytes], flags| Some(keys.iter().map(|key| (key, flags)).collect());
+        match self.name {
+            "migrate" => return with_flags(keys_of_migrate(args)?, &self.keys.first()?.flags[..]),
+            "set" | "delex" | "bitfield" => return with_flags(args.get(1..2)?, self.variable_flags(args)),
+            _ => {}
+        }
         let specs = self.keys.iter().filter(|key_spec| !key_spec.flags.contains(&"not_key"));
-        let keys = specs
-            .map(|key_spec| Some(key_spec.keys(args)?.into_iter().map(move |key| (key, &key_spec.flags))));
+        let keys = specs.map(|key_spec| {
+            Some(key_spec.keys(args)?.into_iter().map(move |key| (key, &key_spec.flags[..])))
+        });
         Some(keys.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
     }
+
+    /// Returns the flags of the key of `SET`, `DELEX` or `BITFIELD`, which depend on the options.
+    fn variable_flags(&self, args: &[Bytes]) -> &'static [&'static str] {
+        let has_option = |from: usize, options: &[&str]| {
+            args.iter().skip(from).any(|arg| options.iter().any(|option| is_keyword(arg, option)))
+        };
+        match self.name {
+            "set" if !has_option(3, &["get", "ifeq", "ifne", "ifdeq", "ifdne"]) => &["OW", "update"],
+            "delex" if args.len() == 2 => &["RM", "delete"],
+            "delex" => &["RW", "access", "delete"],
+            "bitfield" if !has_option(2, &["set", "incrby"]) => &["RO", "access"],
+            _ => &["RW", "access", "update"],
+        }
+    }
+}
+
+/// Returns the keys of `MIGRATE`: those after the option `KEYS`, or else the third argument.
+fn keys_of_migrate(args: &[Bytes]) -> Option<&[Bytes]> {
+    let mut options = args.get(6..)?;
+    while let [option, rest @ ..] = options {
+        options = match option {
+            _ if is_keyword(option, "keys") => return Some(rest),
+            _ if is_keyword(option, "auth") => rest.get(1..)?,
+            _ if is_keyword(option, "auth2") => rest.get(2..)?,
+            _ => rest,
+        };
+    }
+    args.get(3..4)
 }
 
 impl KeySpec {
@@ -223,9 +281,6 @@ impl KeySpec {
             BeginSearch::Unknown if is_sort(args) => return Some(Vec::new()),
             BeginSearch::Unknown => return None,
         };
-        if self.flags.contains(&"incomplete") {
-            return None;
-        }
         let Some(begin) = begin else { return Some(Vec::new()) };
         let (first, end, step) = match self.find {
             FindKeys::Range { last, step, limit } if last < 0 && limit > 1 => {

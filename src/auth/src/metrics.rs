@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_common::metrics::Scrape;
 use quorate_common::per_thread::PerThread;
 
-use super::Denied;
+use crate::caller::Denied;
 
 /// The protocol of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

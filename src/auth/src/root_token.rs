@@ -1,14 +1,13 @@
-//! Reads the file of the root token. This is the only part of `auth` that reads from a disk.
+//! Reads the file of the root token. This is the only part of this crate that reads from a disk.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::Secret;
+use quorate_common::config::Secret;
+
 use crate::limits::{ROOT_TOKEN_BYTES_MIN, TOKEN_BYTES_MAX};
 
-/// The id of the root token, and the name of its user in the Redis protocol.
-pub(super) const USER: &str = "root";
 /// The mode bits of a file that give access to all users of the machine.
 const OTHERS: u32 = 0o007;
 

@@ -1,7 +1,4 @@
-use quorate_commands::commands::spec::{KeyPositions, Spec};
-
 use super::*;
-use crate::command_table;
 
 fn keys(line: &str) -> Option<Vec<String>> {
     let args: Vec<Bytes> = line.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
@@ -26,28 +23,6 @@ fn derived_command_info_matches_redis() {
 }
 
 #[test]
-fn specs_match_redis_command_info() {
-    let assert_matches = |spec: &Spec| {
-        let info = by_name(spec.name).unwrap_or_else(|| panic!("no command info for {}", spec.name));
-        let (keys, writes) = (spec.keys, info.flags.contains(&"write"));
-        // Such keys have no fixed positions.
-        let is_counted =
-            [KeyPositions::NUMKEYS_SECOND, KeyPositions::NUMKEYS_FIRST, KeyPositions::NUMKEYS_PAIRS]
-                .contains(&keys)
-                || keys.first < 0;
-        let keys = if is_counted { KeyPositions::NONE } else { keys };
-        let here = (spec.arity.into(), [keys.first, keys.last, keys.step].map(i64::from));
-        assert_eq!((info.arity, info.positions), here, "{}", spec.name);
-        let writes = writes || spec.subcommands.iter().any(Spec::writes);
-        assert!(writes == spec.writes() || spec.name.starts_with("function"), "{}", spec.name);
-    };
-    for known in command_table::all() {
-        assert_matches(known.spec);
-        known.spec.subcommands.iter().for_each(assert_matches);
-    }
-}
-
-#[test]
 fn key_specs_locate_keys() {
     for (line, expected) in [
         ("GET a", "a"),
@@ -67,8 +42,9 @@ fn key_specs_locate_keys() {
         ("OBJECT ENCODING a", "a"),
         ("SPUBLISH channel a", ""),
         ("SORT a BY b STORE c", "a c"),
+        ("MIGRATE h 1 k 0 5 COPY", "k"),
+        ("MIGRATE h 1  0 5 AUTH KEYS KEYS a b", "a b"),
     ] {
         assert_eq!(keys(line).map(|keys| keys.join(" ")).as_deref(), Some(expected), "{line}");
     }
-    assert_eq!(keys("MIGRATE h 1 k 0 5 KEYS a b"), None);
 }

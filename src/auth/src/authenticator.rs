@@ -1,0 +1,348 @@
+//! The authenticator: verifies clients locally, for both protocols.
+//!
+//! The node passes in the user registry whenever it changes, and reports when a quorum has confirmed that it is current.
+//! Without a confirmation within `USERS_UNCONFIRMED_MAX`, no user of the registry is accepted; otherwise a partitioned
+//! node would accept deleted users indefinitely. The root token needs no confirmation, and neither does a user `default`
+//! that has never been changed, so that a cluster without passwords can be examined when it has no quorum.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use quorate_common::config::Secret;
+use quorate_common::rate_limit::RateLimiter;
+use tokio::sync::watch;
+
+use crate::acl_log::AclLog;
+use crate::caller::{Basis, Caller, Denied, SignIn};
+use crate::limits::USERS_UNCONFIRMED_MAX;
+use crate::login_limiter::Limiter;
+use crate::metrics::{AuthMetrics, GuardedProtocol};
+use crate::password::{Digest, token_id};
+use crate::registry::UserRegistry;
+use crate::user::{DEFAULT_USER, User};
+
+/// Sentinel for "the registry has never been confirmed".
+const NEVER: u64 = u64::MAX;
+
+/// The time at which an authentication decision is made, by wall clock and monotonic clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// Wall-clock time in ms since the Unix epoch, used for expiry.
+    pub wall_ms: u64,
+    /// Monotonic time in ms, used to rate-limit failures and to age the registry.
+    pub boot_ms: u64,
+    /// Whether any registry that was confirmed once is accepted, however old. Metrics are read like that. Otherwise a node
+    /// that has lost its quorum could not report it, and the alert would stop firing.
+    pub accepts_stale_users: bool,
+}
+
+impl Now {
+    /// Returns these times, for a decision that needs a current registry.
+    pub fn at(wall_ms: u64, boot_ms: u64) -> Self {
+        Self { wall_ms, boot_ms, accepts_stale_users: false }
+    }
+}
+
+/// The settings of an [`Authenticator`].
+#[derive(Debug, Clone, Default)]
+pub struct AuthenticatorOptions {
+    /// The root token, which allows everything.
+    pub root: Option<Secret>,
+    /// Whether users with the flag `nopass` are refused (`--auth`).
+    pub requires_passwords: bool,
+    /// Whether the node has reason to believe that `default` is changed, whatever an unconfirmed registry says.
+    pub expects_changed_default: bool,
+    /// The setting `acl-pubsub-default`.
+    pub has_all_channels: bool,
+    /// The setting `acllog-max-len`.
+    pub log_max_len: usize,
+}
+
+/// The users that this node knows.
+#[derive(Debug)]
+struct KnownUsers {
+    /// The version of the registry's key in the meta group.
+    version: u64,
+    /// The number of changes of this struct.
+    generation: u64,
+    by_id: BTreeMap<u64, Arc<User>>,
+    ids: BTreeMap<String, u64>,
+    /// What a client relies on that signs in as `default`.
+    default_basis: Basis,
+}
+
+/// Authenticates clients. Shared by all client listeners.
+#[derive(Debug)]
+pub struct Authenticator {
+    root: Option<Arc<User>>,
+    requires_passwords: bool,
+    expects_changed_default: bool,
+    has_all_channels: AtomicBool,
+    known: ArcSwap<KnownUsers>,
+    /// A copy of the generation of `known`, which every batch of commands reads.
+    generation: AtomicU64,
+    /// The registry of `known`. Its lock is held during updates, so that an older registry never replaces a newer one.
+    registry: watch::Sender<UserRegistry>,
+    confirmed_boot_ms: AtomicU64,
+    limiter: Mutex<Limiter>,
+    /// Rate limiters (operations per second) of the users that have a limit, by id.
+    rates: RateLimiter<u64>,
+    metrics: AuthMetrics,
+    log: AclLog,
+}
+
+impl Authenticator {
+    /// Creates an authenticator that knows no registry yet.
+    pub fn new(options: AuthenticatorOptions) -> Self {
+        let (by_id, ids) = Default::default();
+        let known = KnownUsers { version: 0, generation: 0, by_id, ids, default_basis: Basis::Registry };
+        let authenticator = Self {
+            root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
+            requires_passwords: options.requires_passwords,
+            expects_changed_default: options.expects_changed_default,
+            has_all_channels: options.has_all_channels.into(),
+            known: ArcSwap::from_pointee(known),
+            generation: AtomicU64::new(0),
+            registry: watch::Sender::default(),
+            confirmed_boot_ms: AtomicU64::new(NEVER),
+            limiter: Mutex::default(),
+            rates: RateLimiter::default(),
+            metrics: AuthMetrics::default(),
+            log: AclLog::new(options.log_max_len),
+        };
+        authenticator.install(0, &UserRegistry::default());
+        authenticator
+    }
+
+    /// Returns the version of the installed registry. Version 0 means that there is no registry yet.
+    pub fn version(&self) -> u64 {
+        self.known.load().version
+    }
+
+    /// Returns a receiver of the registry, which is notified whenever a caller may have become invalid.
+    pub fn subscribe(&self) -> watch::Receiver<UserRegistry> {
+        self.registry.subscribe()
+    }
+
+    /// Installs this version of the registry, unless it or a newer one is installed.
+    pub fn update(&self, version: u64, registry: UserRegistry) {
+        self.registry.send_if_modified(|current| {
+            let is_newer = version > self.version();
+            if is_newer {
+                self.install(version, &registry);
+                *current = registry;
+            }
+            is_newer
+        });
+    }
+
+    /// Records that a quorum confirmed the installed registry, in response to a request sent at `requested_boot_ms`.
+    pub fn confirm(&self, requested_boot_ms: u64) {
+        if self.confirmed_boot_ms.swap(requested_boot_ms, Relaxed) == NEVER {
+            self.registry.send_modify(|registry| self.install(self.version(), registry));
+        }
+    }
+
+    fn install(&self, version: u64, registry: &UserRegistry) {
+        let default_basis = if registry.get(DEFAULT_USER).is_some() {
+            Basis::Registry
+        } else if !self.awaits_first_confirmation() {
+            Basis::Open
+        } else if self.expects_changed_default {
+            Basis::Registry
+        } else {
+            Basis::AssumedOpen
+        };
+        let users = registry.all();
+        self.rates.set(users.iter().filter_map(|user| Some((user.id(), user.operations_per_second?))));
+        let ids = users.iter().map(|user| (user.name().to_owned(), user.id())).collect();
+        let by_id = users.into_iter().map(|user| (user.id(), Arc::new(user))).collect();
+        let generation = self.known.load().generation + 1;
+        self.known.store(Arc::new(KnownUsers { version, generation, by_id, ids, default_basis }));
+        self.generation.store(generation, Release);
+    }
+
+    /// Returns whether no quorum has confirmed the registry since the node started.
+    pub fn awaits_first_confirmation(&self) -> bool {
+        self.confirmed_boot_ms.load(Relaxed) == NEVER
+    }
+
+    /// Returns the caller for a client without credentials: the user `default`, if it needs no password.
+    ///
+    /// # Errors
+    /// `Denied::Missing` if it needs one, or `Denied::Unconfirmed` if this node cannot tell.
+    pub fn anonymous(&self, now: Now) -> Result<Caller, Denied> {
+        let known = self.known.load();
+        let caller = known.caller_named(DEFAULT_USER.as_bytes()).filter(|caller| self.is_open(caller));
+        let caller = caller.ok_or(Denied::Missing)?;
+        self.check_current(&caller, now).map(|()| caller)
+    }
+
+    /// Verifies a password. Without a `name`, or with `default`, it may be a token, which identifies its user.
+    ///
+    /// # Errors
+    /// The reason why the client is not accepted, or `Denied::Limited` after too many failures of its address.
+    pub fn authenticate(
+        &self,
+        name: Option<&[u8]>,
+        password: &[u8],
+        from: IpAddr,
+        now: Now,
+    ) -> Result<Caller, Denied> {
+        let (known, digest) = (self.known.load(), Digest::of(password));
+        let name = name.unwrap_or(DEFAULT_USER.as_bytes());
+        let has_password = |user: &User| user.is_enabled() && user.passwords().contains(&digest);
+        let is_named = |user: &User| name == user.name().as_bytes() || name == DEFAULT_USER.as_bytes();
+        if let Some(root) = self.root.as_ref().filter(|root| has_password(root) && is_named(root)) {
+            return Ok(known.sign_in(root, Basis::Root));
+        }
+        // A token cannot be guessed, so it is exempt from the limit. Otherwise a client with a stale token would lock out
+        // all others behind its address.
+        let token = token_id(password);
+        if let Some(caller) =
+            token.and_then(|id| known.caller(id)).filter(|user| has_password(user) && is_named(user))
+        {
+            return self.check_current(&caller, now).map(|()| caller);
+        }
+        // A deleted token must not pass for the user `default` merely because that accepts any password.
+        let is_accepted = |user: &Caller| has_password(user) || token.is_none() && self.is_open(user);
+        let caller = known.caller_named(name).filter(is_accepted);
+        if caller.as_ref().is_none_or(|caller| caller.0.basis == Basis::Registry) && !self.is_confirmed(now) {
+            return Err(Denied::Unconfirmed);
+        }
+        let mut limiter = self.limiter.lock();
+        if let Some(retry_after_ms) = limiter.lockout_ms(from, now.boot_ms) {
+            return Err(Denied::Limited { retry_after_ms });
+        }
+        let Some(caller) = caller else {
+            limiter.record_failure(from, now.boot_ms);
+            return Err(Denied::Invalid);
+        };
+        self.check_current(&caller, now).map(|()| caller)
+    }
+
+    /// Returns the caller for a client that another node has authenticated.
+    ///
+    /// # Errors
+    /// If this node does not accept the user.
+    pub fn delegated(&self, id: u64, now: Now) -> Result<Caller, Denied> {
+        let known = self.known.load();
+        let caller = match self.root.as_ref().filter(|root| root.id() == id) {
+            Some(root) => known.sign_in(root, Basis::Root),
+            None => known.caller(id).ok_or(Denied::Invalid)?,
+        };
+        self.check_current(&caller, now).map(|()| caller)
+    }
+
+    /// Returns the current form of a caller if the registry has changed since it signed in, and otherwise `None`.
+    ///
+    /// As in Redis, a client stays signed in when its user is disabled or gets another password.
+    ///
+    /// # Errors
+    /// `Denied::Invalid` if the user was deleted.
+    #[inline]
+    pub fn refresh(&self, caller: &Caller) -> Result<Option<Caller>, Denied> {
+        if caller.0.generation == self.generation.load(Acquire) || caller.0.basis == Basis::Root {
+            return Ok(None);
+        }
+        let fresh = self.known.load().caller(caller.id());
+        // The client got in only because the node did not know yet that it needs a password.
+        let is_justified = |fresh: &Caller| caller.0.basis != Basis::AssumedOpen || self.is_open(fresh);
+        fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
+    }
+
+    /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only if that depends on the time.
+    ///
+    /// # Errors
+    /// The user has expired, or the registry is unconfirmed.
+    #[inline]
+    pub fn recheck(&self, caller: &Caller, now: impl FnOnce() -> Now) -> Result<(), Denied> {
+        if caller.0.basis == Basis::Registry { self.check_current(caller, now()) } else { Ok(()) }
+    }
+
+    /// Fails with [`Denied::Throttled`] if the user is over its rate limit. `now_ns` is called only if it has one.
+    #[inline]
+    pub fn check_rate(&self, user: &User, now_ns: impl FnOnce() -> u64) -> Result<(), Denied> {
+        let wait = user.operations_per_second.and_then(|_| self.rates.wait_ms(&user.id(), now_ns()));
+        wait.map_or(Ok(()), |retry_after_ms| Err(Denied::Throttled { retry_after_ms }))
+    }
+
+    /// Charges operations against the user's rate limit.
+    #[inline]
+    pub fn spend(&self, user: &User, operations: usize, now_ns: impl FnOnce() -> u64) {
+        if user.operations_per_second.is_some() {
+            self.rates.consume(&user.id(), operations, now_ns());
+        }
+    }
+
+    /// Returns whether a new user may use all channels (`acl-pubsub-default`).
+    pub fn has_all_channels(&self) -> bool {
+        self.has_all_channels.load(Relaxed)
+    }
+
+    /// Changes [`Self::has_all_channels`] on this node.
+    pub fn set_all_channels(&self, has_all_channels: bool) {
+        self.has_all_channels.store(has_all_channels, Relaxed);
+    }
+
+    /// Returns the ACL log.
+    pub fn log(&self) -> &AclLog {
+        &self.log
+    }
+
+    /// Counts an authentication decision in the metrics.
+    pub fn count(&self, protocol: GuardedProtocol, denied: Option<&Denied>) {
+        self.metrics.count(protocol, denied);
+    }
+
+    /// Returns the metrics as Prometheus text.
+    pub fn metrics(&self) -> String {
+        self.metrics.text()
+    }
+
+    /// Returns whether any client may sign in as this user.
+    fn is_open(&self, user: &User) -> bool {
+        !self.requires_passwords && user.is_enabled() && user.accepts_any_password()
+    }
+
+    fn check_current(&self, caller: &Caller, now: Now) -> Result<(), Denied> {
+        if caller.is_expired(now.wall_ms) {
+            Err(Denied::Expired)
+        } else if caller.0.basis == Basis::Registry && !self.is_confirmed(now) {
+            Err(Denied::Unconfirmed)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_confirmed(&self, now: Now) -> bool {
+        let confirmed = self.confirmed_boot_ms.load(Relaxed);
+        let is_recent = now.boot_ms.saturating_sub(confirmed) < USERS_UNCONFIRMED_MAX.as_millis() as u64;
+        confirmed != NEVER && (is_recent || now.accepts_stale_users)
+    }
+}
+
+impl KnownUsers {
+    fn caller_named(&self, name: &[u8]) -> Option<Caller> {
+        self.caller(*self.ids.get(std::str::from_utf8(name).ok()?)?)
+    }
+
+    fn caller(&self, id: u64) -> Option<Caller> {
+        let user = self.by_id.get(&id)?;
+        Some(
+            self.sign_in(
+                user,
+                if user.name() == DEFAULT_USER { self.default_basis } else { Basis::Registry },
+            ),
+        )
+    }
+
+    fn sign_in(&self, user: &Arc<User>, basis: Basis) -> Caller {
+        Caller(Arc::new(SignIn { user: user.clone(), generation: self.generation, basis }))
+    }
+}

@@ -1,0 +1,181 @@
+//! The sender of a request, and the checks for requests that are not Redis commands.
+//!
+//! Such a request needs the permissions of the Redis command that has the same effect.
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use quorate_base::key::{Key, NamespaceId};
+use quorate_commands::command_info;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_state::command::{Access, Command};
+
+use crate::selector::{KeyAccess, Selector};
+use crate::user::{Right, User};
+
+/// The reason why a request is denied. No part of a denied request is executed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    /// The request has no credentials, and the user `default` needs some.
+    #[error(
+        "authentication required: send `Authorization: Bearer TOKEN`, or a user and password with `Basic`"
+    )]
+    Missing,
+    /// The password is wrong, or the user is unknown or disabled.
+    #[error("invalid token or password: it may be mistyped, or its user disabled or deleted")]
+    Invalid,
+    /// The user has expired.
+    #[error("this token has expired")]
+    Expired,
+    /// The client's address has had too many failed authentication attempts.
+    #[error("too many failed authentication attempts from this address; try again later")]
+    Limited {
+        /// The time after which to try again, in ms.
+        retry_after_ms: u64,
+    },
+    /// The user has exceeded its rate limit.
+    #[error("this user has exceeded its limit of operations per second; try again later")]
+    Throttled {
+        /// The time after which to try again, in ms.
+        retry_after_ms: u64,
+    },
+    /// No quorum has recently confirmed that this node's users are current.
+    #[error("this node cannot verify users until it reaches a quorum of its cluster")]
+    Unconfirmed,
+    /// The user's rules do not allow this request.
+    #[error("{0}")]
+    Forbidden(Cow<'static, str>),
+}
+
+impl From<Denied> for Error {
+    fn from(denied: Denied) -> Self {
+        let kind = match &denied {
+            Denied::Missing | Denied::Invalid | Denied::Expired => ErrorKind::Unauthenticated,
+            Denied::Limited { .. } | Denied::Throttled { .. } => ErrorKind::RateLimited,
+            Denied::Unconfirmed => ErrorKind::NotReady,
+            Denied::Forbidden(_) => ErrorKind::Forbidden,
+        };
+        let error = Self::not_applied(kind, denied.to_string());
+        match denied {
+            Denied::Limited { retry_after_ms } | Denied::Throttled { retry_after_ms } => {
+                error.retry_after_ms(retry_after_ms)
+            }
+            _ => error,
+        }
+    }
+}
+
+/// An authenticated client. It dereferences to its user, as that was when it was last
+/// [checked](crate::Authenticator::refresh).
+#[derive(Debug, Clone)]
+pub struct Caller(pub(crate) Arc<SignIn>);
+
+/// How a client came to have its user. Each connection has its own, so that threads share no reference count.
+#[derive(Debug)]
+pub(crate) struct SignIn {
+    pub(crate) user: Arc<User>,
+    /// The authenticator's generation at that time.
+    pub(crate) generation: u64,
+    pub(crate) basis: Basis,
+}
+
+/// What a sign-in relies on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Basis {
+    /// The root token, which is in the node's configuration.
+    Root,
+    /// The user `default` has never been changed.
+    Open,
+    /// Like `Open`, but no quorum has confirmed that since the node started.
+    AssumedOpen,
+    /// A user in the registry.
+    Registry,
+}
+
+impl Deref for Caller {
+    type Target = User;
+
+    fn deref(&self) -> &User {
+        &self.0.user
+    }
+}
+
+impl Caller {
+    /// Returns a caller with this user that no authenticator has checked, for tests.
+    pub fn unchecked(user: User) -> Self {
+        Self(Arc::new(SignIn { user: Arc::new(user), generation: 0, basis: Basis::Root }))
+    }
+
+    /// Checks that the caller has a right.
+    pub fn check_right(&self, right: Right) -> Result<(), Denied> {
+        require(self.has_right(right), || format!("the `{}` right is required", right.name()))
+    }
+
+    /// Checks that the caller may read or write any key at all.
+    pub fn check_any_key(&self) -> Result<(), Denied> {
+        require(self.any_selector(|selector| selector.has_keys(KeyAccess::ANY)), || {
+            "this user may not read or write any key".to_owned()
+        })
+    }
+
+    /// Checks that the caller may use the Redis command `command` on a key.
+    pub fn check_key(&self, command: &str, access: KeyAccess, key: &Key) -> Result<(), Denied> {
+        self.check(command, "this key", |selector| selector.allows_stored_key(access, key))
+    }
+
+    /// Checks that the caller may use the Redis command `command` on every key that begins with `prefix`.
+    pub fn check_prefix(
+        &self,
+        command: &str,
+        access: KeyAccess,
+        namespace: NamespaceId,
+        prefix: &[u8],
+    ) -> Result<(), Denied> {
+        self.check(command, "all of these keys", |selector| selector.allows_prefix(access, namespace, prefix))
+    }
+
+    /// Checks everything that a command of the store does, in every branch that it could take.
+    ///
+    /// As in Redis, a write that reveals the old value also needs to read the key.
+    pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
+        let name = match command {
+            _ if self.is_unrestricted() => return Ok(()),
+            Command::Branch(_) => {
+                for (key, _) in command.compared() {
+                    self.check_key("get", KeyAccess::READ, key)?;
+                }
+                return command.nested().try_for_each(|nested| self.check_command(nested));
+            }
+            Command::Get(_) => "get",
+            Command::Set(_) => "set",
+            Command::Delete(_) => "del",
+            Command::Incr(_) => "incrby",
+            Command::Append(_) => "append",
+            Command::Touch(_) => "expire",
+            Command::Persist(_) => "persist",
+            _ => return Err(Denied::Forbidden("this operation needs a user without restrictions".into())),
+        };
+        for (key, access) in command.own_keys() {
+            let access = match access {
+                Access::Reads => KeyAccess::READ,
+                Access::Writes => KeyAccess::WRITE,
+                Access::Both => KeyAccess::BOTH,
+            };
+            self.check_key(name, access, key)?;
+        }
+        Ok(())
+    }
+
+    fn check(&self, name: &str, keys: &str, allows_keys: impl Fn(&Selector) -> bool) -> Result<(), Denied> {
+        let is_allowed = self.is_unrestricted()
+            || command_info::by_name(name).is_some_and(|command| {
+                self.any_selector(|selector| selector.allows_command(command, None) && allows_keys(selector))
+            });
+        require(is_allowed, || format!("this user may not run `{name}` on {keys}"))
+    }
+}
+
+fn require(is_allowed: bool, reason: impl FnOnce() -> String) -> Result<(), Denied> {
+    if is_allowed { Ok(()) } else { Err(Denied::Forbidden(reason().into())) }
+}

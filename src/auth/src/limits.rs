@@ -1,0 +1,37 @@
+//! Limits of users, their rules and authentication.
+
+use std::time::Duration;
+
+/// Maximum number of users of one cluster.
+pub const USERS_MAX: usize = 1024;
+/// Longest name of a user, in bytes.
+pub const USER_NAME_BYTES_MAX: usize = 256;
+/// Maximum number of passwords, selectors, patterns, namespaces and command rules of one user, all together.
+pub const USER_RULES_MAX: usize = 1024;
+/// Longest rule, in bytes, unless it is a password or a selector. It fits a pattern for the longest key.
+pub const RULE_BYTES_MAX: usize = 1024 + 256;
+/// Number of random bytes in the secret of a token.
+pub const TOKEN_SECRET_BYTES: usize = 32;
+/// Shortest root token, in bytes. In hexadecimal digits it has 128 bits.
+pub const ROOT_TOKEN_BYTES_MIN: usize = 32;
+/// Longest token, in bytes.
+pub const TOKEN_BYTES_MAX: usize = 512;
+/// How long a node that cannot reach the meta group keeps accepting the users it knows. Under any failure, a
+/// deleted user or a former password is accepted for at most this long.
+pub const USERS_UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
+/// Maximum burst of failed authentication attempts from one address.
+pub const AUTH_FAILURES_MAX: u64 = 20;
+/// Time after which one failed authentication attempt stops counting.
+pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
+/// How long passwords from an address are refused after it has exceeded [`AUTH_FAILURES_MAX`].
+pub const AUTH_LOCKOUT: Duration = Duration::from_secs(10);
+/// Maximum number of addresses whose failed authentication attempts are tracked.
+pub const AUTH_ADDRESSES_MAX: usize = 4096;
+/// Maximum number of entries of the ACL log, whatever `acllog-max-len` says.
+pub const ACL_LOG_ENTRIES_MAX: usize = 10_000;
+/// Longest text in an entry of the ACL log, in bytes. Longer ones are cut.
+pub const ACL_LOG_TEXT_BYTES_MAX: usize = 512;
+/// A denial is counted in an equal entry of the ACL log if that is among this many of the latest, as in Redis.
+pub const ACL_LOG_GROUPED_ENTRIES: usize = 10;
+/// A denial is counted in an equal entry only if that was last updated within this time, as in Redis.
+pub const ACL_LOG_GROUPED_WITHIN: Duration = Duration::from_secs(60);

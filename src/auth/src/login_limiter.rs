@@ -1,0 +1,106 @@
+//! Rate limit on failed authentication attempts: a leaky bucket per client address.
+//!
+//! An address that overflows its bucket is locked out for a while. Its passwords are then refused without being compared,
+//! because a correct one would otherwise stand out.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use crate::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX, AUTH_LOCKOUT};
+
+/// How long a failed authentication attempt counts towards the limit, in ms.
+const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
+/// The network part of an IPv6 address. Providers give one customer a whole network of this size, so it
+/// counts as one address.
+const IPV6_NETWORK: u128 = !0 << 64;
+
+/// A rate limiter for failed authentication attempts, per client IP address.
+#[derive(Debug, Default)]
+pub(super) struct Limiter {
+    /// Holds at most `AUTH_ADDRESSES_MAX`.
+    buckets: BTreeMap<IpAddr, Bucket>,
+}
+
+#[derive(Debug, Default)]
+struct Bucket {
+    /// The time at which the last failure will be forgotten, in ms.
+    empty_at_ms: u64,
+    locked_until_ms: u64,
+}
+
+impl Limiter {
+    /// Returns the ms until the address may try again, if it is locked out.
+    pub(super) fn lockout_ms(&self, from: IpAddr, now_ms: u64) -> Option<u64> {
+        let bucket = self.buckets.get(&network(from))?;
+        bucket.locked_until_ms.checked_sub(now_ms).filter(|left_ms| *left_ms > 0)
+    }
+
+    pub(super) fn record_failure(&mut self, from: IpAddr, now_ms: u64) {
+        let from = network(from);
+        self.evict_if_full(from, now_ms);
+        let bucket = self.buckets.entry(from).or_default();
+        bucket.empty_at_ms = bucket.empty_at_ms.max(now_ms) + FAILURE_WINDOW_MS;
+        if bucket.empty_at_ms - now_ms > (AUTH_FAILURES_MAX - 1) * FAILURE_WINDOW_MS {
+            bucket.locked_until_ms = now_ms + AUTH_LOCKOUT.as_millis() as u64;
+        }
+    }
+
+    /// Keeps the table within `AUTH_ADDRESSES_MAX`: evicts all addresses with an empty bucket, then, if
+    /// necessary, the one with the fewest failures.
+    fn evict_if_full(&mut self, from: IpAddr, now_ms: u64) {
+        if self.buckets.len() < AUTH_ADDRESSES_MAX || self.buckets.contains_key(&from) {
+            return;
+        }
+        self.buckets.retain(|_, bucket| bucket.empty_at_ms > now_ms);
+        if self.buckets.len() >= AUTH_ADDRESSES_MAX {
+            let fewest = self.buckets.iter().min_by_key(|(_, bucket)| bucket.empty_at_ms).map(|(ip, _)| *ip);
+            fewest.map(|ip| self.buckets.remove(&ip));
+        }
+    }
+}
+
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & IPV6_NETWORK).into()),
+        v4 => v4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn fail(limiter: &mut Limiter, from: &str, times: u64) {
+        for _ in 0..times {
+            limiter.record_failure(from.parse().unwrap(), 0);
+        }
+    }
+
+    #[test]
+    fn burst_locks_out_its_network_for_a_while() {
+        let mut limiter = Limiter::default();
+        let lockout =
+            |limiter: &Limiter, from: &str, now_ms| limiter.lockout_ms(from.parse().unwrap(), now_ms);
+        fail(&mut limiter, "2001:db8::1", AUTH_FAILURES_MAX - 1);
+        assert_eq!(lockout(&limiter, "2001:db8::1", 0), None);
+        fail(&mut limiter, "2001:db8::2", 1);
+        assert_eq!(lockout(&limiter, "2001:db8::3", 1), Some(9_999));
+        assert_eq!(lockout(&limiter, "2001:db8::3", 10_000), None);
+        assert_eq!(lockout(&limiter, "2001:db8:0:1::1", 0), None);
+        fail(&mut limiter, "::ffff:10.0.0.1", AUTH_FAILURES_MAX);
+        assert!(lockout(&limiter, "10.0.0.1", 0).is_some() && lockout(&limiter, "10.0.0.2", 0).is_none());
+    }
+
+    #[test]
+    fn other_addresses_cannot_end_a_lockout() {
+        let mut limiter = Limiter::default();
+        fail(&mut limiter, "10.0.0.1", AUTH_FAILURES_MAX);
+        for number in 0..AUTH_ADDRESSES_MAX as u32 + 10 {
+            limiter.record_failure(Ipv4Addr::from(number).into(), 0);
+        }
+        assert_eq!(limiter.buckets.len(), AUTH_ADDRESSES_MAX);
+        assert!(limiter.lockout_ms("10.0.0.1".parse().unwrap(), 0).is_some());
+    }
+}

@@ -1,0 +1,136 @@
+//! The user registry: all users of a cluster, as stored in the meta group, and who may change them.
+//!
+//! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more. Commands, keys
+//! and channels are not compared: as in Redis, whoever may run `ACL SETUSER` may grant any of them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::USERS_MAX;
+use crate::user::{DEFAULT_USER, User};
+
+/// All users, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserRegistry {
+    /// It lacks `default` until that is first changed.
+    users: BTreeMap<String, User>,
+    /// Whether the users of a node's configuration have been added.
+    is_seeded: bool,
+}
+
+/// The reason why the registry cannot be changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RegistryError {
+    /// The user would get more than the caller holds.
+    #[error("this user cannot grant {0}, which it does not hold")]
+    CannotGrant(String),
+    /// The user holds more than the caller.
+    #[error("this user cannot alter the user '{0}', who holds {1}")]
+    HoldsMore(String, String),
+    /// The user `default` always exists.
+    #[error("The 'default' user cannot be removed")]
+    RemovesDefault,
+    /// The user limit has been reached.
+    #[error("the limit of {USERS_MAX} users has been reached; delete unused users or tokens")]
+    Full,
+}
+
+impl UserRegistry {
+    /// Returns the stored users, which do not include an unchanged `default`.
+    pub fn stored(&self) -> impl Iterator<Item = &User> {
+        self.users.values()
+    }
+
+    /// Returns a stored user.
+    pub fn get(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
+    }
+
+    /// Returns all users, `default` included, in the order of their names.
+    pub fn all(&self) -> Vec<User> {
+        let mut users = self.users.clone();
+        users.entry(DEFAULT_USER.to_owned()).or_insert_with(User::open_default);
+        users.into_values().collect()
+    }
+
+    /// Returns the user to which the next rules for this name apply, if there is one. The first change of `default` starts
+    /// without rights, so that neither a password nor `+@all` implies them.
+    pub fn to_change(&self, name: &str) -> Option<User> {
+        self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default))
+    }
+
+    /// Adds or replaces a user on behalf of `caller`.
+    ///
+    /// # Errors
+    /// If the caller holds too little, or the registry is full.
+    pub fn put(&mut self, caller: &User, user: User) -> Result<(), RegistryError> {
+        self.check_may_alter(caller, user.name())?;
+        if let Some(lacking) = caller.lacks_of(&user) {
+            return Err(RegistryError::CannotGrant(lacking));
+        }
+        self.users.insert(user.name().to_owned(), user);
+        if self.users.len() > USERS_MAX { Err(RegistryError::Full) } else { Ok(()) }
+    }
+
+    /// Removes a user on behalf of `caller`. Returns whether it was there.
+    ///
+    /// # Errors
+    /// If the user is `default`, or holds more than the caller.
+    pub fn remove(&mut self, caller: &User, name: &str) -> Result<bool, RegistryError> {
+        if name == DEFAULT_USER {
+            return Err(RegistryError::RemovesDefault);
+        }
+        self.check_may_alter(caller, name)?;
+        Ok(self.users.remove(name).is_some())
+    }
+
+    /// Replaces all users with those of an ACL file, on behalf of `caller`. As in Redis, a file without `default` resets it.
+    ///
+    /// # Errors
+    /// If the caller may not make one of the changes. The registry must then be discarded.
+    pub fn replace_all(&mut self, caller: &User, mut users: Vec<User>) -> Result<(), RegistryError> {
+        if self.users.contains_key(DEFAULT_USER) && !users.iter().any(|user| user.name() == DEFAULT_USER) {
+            users.push(User::redis_default());
+        }
+        let mut dropped: Vec<String> = self.users.keys().cloned().collect();
+        dropped.retain(|name| !users.iter().any(|user| user.name() == name));
+        for name in dropped {
+            self.remove(caller, &name)?;
+        }
+        for user in users {
+            match self.get(user.name()) {
+                Some(_) if self.agrees_with(&user) => {}
+                Some(earlier) => self.put(caller, user.succeeding(earlier))?,
+                None => self.put(caller, user)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the users of a configuration, unless that has happened before. It replaces no user.
+    pub fn seed(&mut self, users: &[User]) {
+        if !std::mem::replace(&mut self.is_seeded, true) {
+            for user in users {
+                self.users.entry(user.name().to_owned()).or_insert_with(|| user.clone());
+            }
+        }
+    }
+
+    /// Returns whether the registry has a user with the same name and rules.
+    pub fn agrees_with(&self, user: &User) -> bool {
+        self.get(user.name()).is_some_and(|stored| *stored == user.clone().succeeding(stored))
+    }
+
+    fn check_may_alter(&self, caller: &User, name: &str) -> Result<(), RegistryError> {
+        let user = match self.get(name) {
+            Some(user) => Cow::Borrowed(user),
+            None if name == DEFAULT_USER => Cow::Owned(User::open_default()),
+            None => return Ok(()),
+        };
+        caller
+            .lacks_of(&user)
+            .map_or(Ok(()), |lacking| Err(RegistryError::HoldsMore(name.to_owned(), lacking)))
+    }
+}

@@ -1,0 +1,347 @@
+//! Users, and the rules of `ACL SETUSER` that change them.
+
+use std::collections::BTreeSet;
+
+use quorate_base::key::{Key, NamespaceId};
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{USER_NAME_BYTES_MAX, USER_RULES_MAX};
+use crate::password::Digest;
+use crate::rule_error::{RuleError, RuleProblem};
+use crate::selector::{KeyAccess, RuleContext, Selector, is_separator};
+
+/// The name of the user that a client has if it names none.
+pub const DEFAULT_USER: &str = "default";
+const DEFAULT_ID: u64 = 0;
+const ROOT_ID: u64 = u64::MAX;
+
+/// A permission that concerns the whole cluster. No command category implies one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Right {
+    /// See and change the cluster, its namespaces and its tokens over HTTP. It includes `Replicate`.
+    Admin,
+    /// Read the metrics.
+    Metrics,
+    /// Use the endpoints of imports and mirrors, which take internal formats.
+    Replicate,
+}
+
+impl Right {
+    const ALL: [Self; 3] = [Self::Admin, Self::Metrics, Self::Replicate];
+
+    /// Returns the rule that gives the right. With the prefix `no`, it takes the right away.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Metrics => "metrics",
+            Self::Replicate => "replicate",
+        }
+    }
+
+    fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|right| right.name() == name)
+    }
+}
+
+/// A user: its credentials and its permissions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    name: String,
+    /// Tells the user from an earlier one with the same name.
+    id: u64,
+    is_enabled: bool,
+    /// The hashes of the passwords, or `None` if any password is accepted (`nopass`).
+    passwords: Option<Vec<Digest>>,
+    /// The root selector, and then the others. Never empty.
+    selectors: Vec<Selector>,
+    rights: BTreeSet<Right>,
+    /// Whether one selector allows everything. It is stored because every command needs it.
+    is_unrestricted: bool,
+    /// When the user was created, in ms since 1970.
+    pub created_ms: u64,
+    /// When the user expires, in ms since 1970, or `None` if it never does.
+    pub expires_ms: Option<u64>,
+    /// The rate limit in operations per second, enforced per node, or `None` for no limit.
+    pub operations_per_second: Option<u64>,
+}
+
+impl User {
+    /// Returns a disabled user without permissions. Its id is derived from `random`.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub fn new(
+        name: &[u8],
+        random: u64,
+        created_ms: u64,
+        context: RuleContext<'_>,
+    ) -> Result<Self, RuleError> {
+        let is_valid =
+            |name: &&str| (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_separator);
+        let name = std::str::from_utf8(name).ok().filter(is_valid).ok_or(RuleError::Name)?;
+        let id = if name == DEFAULT_USER { DEFAULT_ID } else { random.clamp(DEFAULT_ID + 1, ROOT_ID - 1) };
+        let mut user = Self { name: name.to_owned(), id, created_ms, ..Self::redis_default() };
+        user.reset(context);
+        Ok(user)
+    }
+
+    /// Returns Redis's user `default`: `on nopass ~* &* +@all`.
+    pub fn redis_default() -> Self {
+        Self {
+            name: DEFAULT_USER.to_owned(),
+            id: DEFAULT_ID,
+            is_enabled: true,
+            passwords: None,
+            selectors: vec![Selector::everything()],
+            rights: BTreeSet::new(),
+            is_unrestricted: true,
+            created_ms: 0,
+            expires_ms: None,
+            operations_per_second: None,
+        }
+    }
+
+    /// Returns the user `default` of a cluster in which it has never been changed. It has all rights too.
+    pub fn open_default() -> Self {
+        Self { rights: Right::ALL.into(), ..Self::redis_default() }
+    }
+
+    /// Returns the user of the root token.
+    pub(crate) fn root(digest: Digest) -> Self {
+        Self { name: "root".to_owned(), id: ROOT_ID, passwords: Some(vec![digest]), ..Self::open_default() }
+    }
+
+    /// Applies rules in order. A selector may span several of them. After an error the user must be discarded.
+    ///
+    /// # Errors
+    /// The first invalid rule.
+    pub fn apply<R: AsRef<[u8]>>(&mut self, rules: &[R], context: RuleContext<'_>) -> Result<(), RuleError> {
+        let mut rules = rules.iter().map(AsRef::as_ref);
+        while let Some(first) = rules.next() {
+            let mut rule = first.to_vec();
+            while rule.starts_with(b"(") && !rule.ends_with(b")") {
+                rule.push(b' ');
+                rule.extend(rules.next().ok_or_else(|| RuleError::Parenthesis(printable(first)))?);
+            }
+            self.apply_one(&rule, context).map_err(|problem| RuleError::Rule(printable(&rule), problem))?;
+            let selected: usize = self.selectors.iter().map(Selector::rule_count).sum();
+            if self.passwords().len() + selected > USER_RULES_MAX {
+                return Err(RuleError::TooMany);
+            }
+        }
+        self.is_unrestricted = self.any_selector(Selector::allows_everything);
+        Ok(())
+    }
+
+    fn apply_one(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleProblem> {
+        let hash = |text| Digest::from_hex(text).ok_or(RuleProblem::Hash);
+        match rule {
+            [] => {}
+            [b'>', password @ ..] => self.add_password(Digest::of(password)),
+            [b'#', text @ ..] => self.add_password(hash(text)?),
+            [b'<', password @ ..] => self.remove_password(Digest::of(password))?,
+            [b'!', text @ ..] => self.remove_password(hash(text)?)?,
+            _ => self.apply_text(std::str::from_utf8(rule).map_err(|_| RuleProblem::Syntax)?, context)?,
+        }
+        Ok(())
+    }
+
+    fn apply_text(&mut self, rule: &str, context: RuleContext<'_>) -> Result<(), RuleProblem> {
+        if let Some(rules) = rule.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+            let mut selector = Selector::new(context.has_all_channels);
+            for (index, rule) in rules.split_ascii_whitespace().enumerate() {
+                if index == USER_RULES_MAX {
+                    return Err(RuleProblem::LongSelector);
+                }
+                selector.apply(rule, context)?;
+            }
+            self.selectors.push(selector);
+            return Ok(());
+        }
+        match rule.to_ascii_lowercase().as_str() {
+            "on" => self.is_enabled = true,
+            "off" => self.is_enabled = false,
+            "nopass" => self.passwords = None,
+            "resetpass" => self.passwords = Some(Vec::new()),
+            "clearselectors" => self.selectors.truncate(1),
+            "reset" => self.reset(context),
+            // The payload of `RESTORE` is always validated.
+            "sanitize-payload" | "skip-sanitize-payload" => {}
+            name if let Some(right) = Right::from_name(name) => _ = self.rights.insert(right),
+            name if let Some(right) = name.strip_prefix("no").and_then(Right::from_name) => {
+                self.rights.remove(&right);
+            }
+            _ => self.selectors.first_mut().ok_or(RuleProblem::Syntax)?.apply(rule, context)?,
+        }
+        Ok(())
+    }
+
+    fn reset(&mut self, context: RuleContext<'_>) {
+        (self.is_enabled, self.is_unrestricted, self.passwords) = (false, false, Some(Vec::new()));
+        self.selectors = vec![Selector::new(context.has_all_channels)];
+        self.rights.clear();
+    }
+
+    pub(crate) fn add_password(&mut self, digest: Digest) {
+        let passwords = self.passwords.get_or_insert_default();
+        if !passwords.contains(&digest) {
+            passwords.push(digest);
+        }
+    }
+
+    fn remove_password(&mut self, digest: Digest) -> Result<(), RuleProblem> {
+        let at = self.passwords().iter().position(|known| *known == digest);
+        self.passwords.get_or_insert_default().remove(at.ok_or(RuleProblem::UnknownPassword)?);
+        Ok(())
+    }
+
+    /// Takes the place of `earlier`, with its id and the properties that no rule expresses.
+    pub(crate) fn succeeding(self, earlier: &Self) -> Self {
+        let Self { id, created_ms, expires_ms, operations_per_second, .. } = *earlier;
+        Self { id, created_ms, expires_ms, operations_per_second, ..self }
+    }
+
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the id. It is the same on all nodes, and random, so a client cannot cause a collision.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the name under which the user's share of a resource is counted. That of `default` is empty.
+    pub fn share(&self) -> String {
+        if self.id == DEFAULT_ID { String::new() } else { format!("{:016x}", self.id) }
+    }
+
+    /// Returns the [share](Self::share) of a listener's connections. The root token needs to get in when they run out.
+    pub fn connection_share(&self) -> String {
+        if self.id == ROOT_ID { String::new() } else { self.share() }
+    }
+
+    /// Returns whether the user may authenticate.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Returns whether the user has the flag `nopass`.
+    pub fn accepts_any_password(&self) -> bool {
+        self.passwords.is_none()
+    }
+
+    /// Returns the hashes of the passwords.
+    pub fn passwords(&self) -> &[Digest] {
+        self.passwords.as_deref().unwrap_or_default()
+    }
+
+    /// Returns whether the user has expired.
+    pub fn is_expired(&self, wall_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires_ms| expires_ms <= wall_ms)
+    }
+
+    /// Returns the root selector, and then the others.
+    pub fn selectors(&self) -> &[Selector] {
+        &self.selectors
+    }
+
+    /// Returns whether `allows` holds for one of the selectors.
+    pub fn any_selector(&self, allows: impl Fn(&Selector) -> bool) -> bool {
+        self.selectors.iter().any(allows)
+    }
+
+    /// Returns whether the user may run every command on every key and channel.
+    #[inline]
+    pub fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted
+    }
+
+    /// Returns whether the user has a right.
+    pub fn has_right(&self, right: Right) -> bool {
+        self.rights.contains(&right) || right == Right::Replicate && self.rights.contains(&Right::Admin)
+    }
+
+    /// Returns whether some pattern lets the user read a key, so that its name may be shown.
+    pub fn may_read(&self, key: &Key) -> bool {
+        self.any_selector(|selector| selector.allows_stored_key(KeyAccess::READ, key))
+    }
+
+    /// Returns whether some pattern lets the user read every key that begins with `prefix`.
+    pub fn may_read_all(&self, namespace: NamespaceId, prefix: &[u8]) -> bool {
+        self.any_selector(|selector| selector.allows_prefix(KeyAccess::READ, namespace, prefix))
+    }
+
+    /// Returns the namespaces to which the user is limited, or `None` if it has no limit.
+    ///
+    /// A selector without a `db=` rule lifts the limit of the others only if it has keys. Otherwise the empty root selector
+    /// would lift it for every user whose rules are all in parentheses.
+    pub fn namespaces(&self) -> Option<BTreeSet<NamespaceId>> {
+        let mut limit: Option<BTreeSet<NamespaceId>> = None;
+        for selector in &self.selectors {
+            match selector.namespaces() {
+                Some(namespaces) => limit.get_or_insert_default().extend(namespaces),
+                None if selector.has_keys(KeyAccess::ANY) => return None,
+                None => {}
+            }
+        }
+        limit
+    }
+
+    /// Returns a right or a namespace that `other` holds and this user does not, as text for an error.
+    pub fn lacks_of(&self, other: &Self) -> Option<String> {
+        if let Some(right) = other.rights.iter().find(|right| !self.has_right(**right)) {
+            return Some(format!("the `{}` right", right.name()));
+        }
+        let own = self.namespaces()?;
+        match other.namespaces() {
+            Some(namespaces) => namespaces.difference(&own).next().map(|number| format!("database {number}")),
+            None => Some("all databases (`db=` limits a user to some)".to_owned()),
+        }
+    }
+
+    /// Returns `on` or `off`, and `nopass` if it applies.
+    pub fn flags(&self) -> Vec<&'static str> {
+        let state = if self.is_enabled { "on" } else { "off" };
+        if self.accepts_any_password() { vec![state, "nopass"] } else { vec![state] }
+    }
+
+    /// Returns the names of the rights.
+    pub fn rights(&self) -> impl Iterator<Item = &'static str> {
+        self.rights.iter().map(|right| right.name())
+    }
+
+    /// Returns the rules of each selector, and then each right.
+    pub fn permissions(&self) -> Vec<String> {
+        let mut rules = Vec::new();
+        for (index, selector) in self.selectors.iter().enumerate() {
+            rules.push(if index == 0 { selector.to_string() } else { format!("({selector})") });
+        }
+        rules.extend(self.rights().map(str::to_owned));
+        rules
+    }
+
+    /// Returns the user's line in an ACL file.
+    pub fn describe(&self, shows_passwords: bool) -> String {
+        let mut words = vec!["user".to_owned(), self.name.clone(), self.flags().join(" ")];
+        if shows_passwords {
+            words.extend(self.passwords().iter().map(|digest| format!("#{}", digest.to_hex())));
+        }
+        words.extend(self.permissions());
+        words.join(" ")
+    }
+}
+
+/// Returns the start of a rule for an error message, which may be logged. It ends before any password.
+fn printable(rule: &[u8]) -> String {
+    const SHOWN_CHARACTERS: usize = 128;
+    let mut text = String::new();
+    for character in String::from_utf8_lossy(rule).chars().take(SHOWN_CHARACTERS) {
+        text.push(if character.is_control() { ' ' } else { character });
+        if matches!(character, '>' | '<') {
+            return text + "...";
+        }
+    }
+    text
+}

@@ -1,0 +1,368 @@
+//! Users and tokens. The user registry is stored in the meta group, and every node's authenticator follows it.
+//!
+//! Updates reach a node in two ways: from its local meta group replica as soon as they are applied, and from
+//! a linearizable read every `USERS_CONFIRM_INTERVAL`. Only that read proves to the authenticator that its
+//! registry is current.
+
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quorate_auth::limits::TOKEN_SECRET_BYTES;
+use quorate_auth::{
+    Authenticator, AuthenticatorOptions, DEFAULT_USER, RegistryError, RuleContext, RuleError, User,
+    UserRegistry, acl_file, new_token, root_token,
+};
+use quorate_base::blocking;
+use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_common::config::{Config, Secret};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{Condition, Content};
+use quorate_state::map::{Entry, Lookup};
+use quorate_util::{clock, random};
+use tokio::time::sleep;
+
+use crate::errors::{conflict, invalid_value, nothing_written};
+use crate::limits::{META_CONFLICTS_MAX, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY};
+use crate::meta_group::store::{MetadataStore, parse, to_json, users_key};
+
+/// An empty file in the data directory, which says that the user `default` has been changed. After a restart the local
+/// replica may show an older registry, and without this file the node would take itself for open.
+const CHANGED_DEFAULT_FILE: &str = "default-user-changed";
+
+/// The properties of a token to create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenRequest {
+    /// The name of the token's user.
+    pub name: String,
+    /// The permissions, as rules of `ACL SETUSER`. A text may have several rules, separated by spaces.
+    pub allow: Vec<String>,
+    /// How long the token is valid, or `None` if it never expires.
+    pub expires_in: Option<Duration>,
+    /// The per-node rate limit, or `None` for unlimited.
+    pub operations_per_second: Option<u64>,
+}
+
+/// What a node's configuration says about users.
+#[derive(Debug)]
+pub struct UserSettings {
+    options: AuthenticatorOptions,
+    /// The users that seed a new cluster.
+    seeds: Vec<User>,
+}
+
+impl UserSettings {
+    /// Reads the root token and the users of a configuration.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or a user is invalid.
+    pub fn load(config: &Config) -> anyhow::Result<Self> {
+        let read = |file: &PathBuf| {
+            root_token::read(file).with_context(|| format!("--root-token-file {}", file.display()))
+        };
+        let root = config.root_token_file.as_ref().map(read).transpose()?;
+        anyhow::ensure!(root.is_some() || !config.auth, "--auth yes needs --root-token-file");
+        // A new cluster has no named namespaces.
+        let namespace = |name: &str| match name {
+            "default" => Some(DEFAULT_NAMESPACE),
+            number => number.parse().ok().filter(|number| *number < NUMBERED_NAMESPACES),
+        };
+        let has_all_channels = config.acl_pubsub_default;
+        let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
+        let options = AuthenticatorOptions {
+            root,
+            requires_passwords: config.auth,
+            expects_changed_default: seeds.iter().any(|user| user.name() == DEFAULT_USER)
+                || config.data_dir.join(CHANGED_DEFAULT_FILE).exists(),
+            has_all_channels,
+            log_max_len: config.acllog_max_len,
+        };
+        Ok(Self { options, seeds })
+    }
+}
+
+/// Returns the users of `--acl-users`, `--acl-file` and `--requirepass`.
+fn configured_users(config: &Config, context: RuleContext<'_>) -> anyhow::Result<Vec<User>> {
+    let mut users = Vec::new();
+    let mut add =
+        |text: &[u8]| acl_file::parse(text, &mut users, (random::bits64, clock::wall_ms()), context);
+    if let Some(text) = &config.acl_users {
+        add(text.expose().as_bytes()).context("invalid --acl-users")?;
+    }
+    if let Some(file) = &config.acl_file {
+        let text =
+            std::fs::read(file).with_context(|| format!("cannot read the ACL file {}", file.display()))?;
+        add(&text).with_context(|| format!("invalid ACL file {}", file.display()))?;
+    }
+    if let Some(password) = &config.requirepass {
+        acl_file::require_password(&mut users, password.expose().as_bytes());
+    }
+    Ok(users)
+}
+
+/// Lists and changes the users of the cluster.
+///
+/// This node applies a change at once. Other nodes apply it within `USERS_CONFIRM_INTERVAL` plus a round trip, and a
+/// partitioned one stops accepting any user within `USERS_UNCONFIRMED_MAX`.
+pub struct Users {
+    config: Arc<Config>,
+    metadata: Arc<MetadataStore>,
+    authenticator: Arc<Authenticator>,
+    seeds: Vec<User>,
+}
+
+impl Users {
+    pub(crate) fn new(config: Arc<Config>, metadata: Arc<MetadataStore>, settings: UserSettings) -> Self {
+        let authenticator = Arc::new(Authenticator::new(settings.options));
+        Self { config, metadata, authenticator, seeds: settings.seeds }
+    }
+
+    pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.authenticator
+    }
+
+    /// Background task that seeds the registry, and then keeps it confirmed.
+    pub async fn confirm_users(self: Arc<Self>) {
+        while let Err(error) = self.seed().await {
+            tracing::debug!(%error, "failed to read the user registry");
+            sleep(USERS_RETRY).await;
+        }
+        let mut registry = self.authenticator.subscribe();
+        let mut is_recorded = false;
+        loop {
+            let has_default = registry.borrow_and_update().get(DEFAULT_USER).is_some();
+            if has_default && !is_recorded {
+                let written =
+                    write_file(self.config.data_dir.join(CHANGED_DEFAULT_FILE), String::new()).await;
+                is_recorded = written.inspect_err(|error| tracing::warn!(%error)).is_ok();
+            }
+            if let Err(error) = self.confirm().await {
+                tracing::debug!(%error, "failed to read the user registry");
+            }
+            let _ = tokio::time::timeout(USERS_CONFIRM_INTERVAL, registry.changed()).await;
+        }
+    }
+
+    /// Adds the configured users to a new cluster, or reports how they differ from those of an older one.
+    async fn seed(&self) -> Result<()> {
+        if !self.seeds.is_empty() {
+            let seed = |registry: &mut UserRegistry| {
+                registry.seed(&self.seeds);
+                let differing = self.seeds.iter().filter(|user| !registry.agrees_with(user));
+                Ok(differing.map(User::name).collect::<Vec<_>>().join(", "))
+            };
+            let (differing, _) = self.write(seed).await?;
+            if !differing.is_empty() {
+                tracing::warn!(
+                    users = differing,
+                    "the configuration's users differ from those of the cluster, which apply: the configuration only \
+                     seeds a new cluster. Change them with ACL SETUSER, ACL LOAD or CONFIG SET requirepass"
+                );
+            }
+        }
+        self.confirm().await
+    }
+
+    async fn confirm(&self) -> Result<()> {
+        let requested_ms = clock::boot_ms();
+        if let Some(entry) = self.metadata.read_entry(users_key()).await? {
+            self.learn(&entry)?;
+        }
+        self.authenticator.confirm(requested_ms);
+        Ok(())
+    }
+
+    /// Passes the registry in the local replica of the meta group to the authenticator.
+    pub fn learn_users(&self, found: Option<Lookup>) {
+        if let Some(Lookup::Hit(entry)) = found
+            && let Err(error) = self.learn(&entry)
+        {
+            tracing::error!(%error, "failed to parse the user registry");
+        }
+    }
+
+    fn learn(&self, entry: &Entry) -> Result<()> {
+        if entry.version > self.authenticator.version() {
+            self.authenticator.update(entry.version, parse(entry)?);
+        }
+        Ok(())
+    }
+
+    /// Reads the registry, linearizably.
+    pub async fn list(&self) -> Result<UserRegistry> {
+        Ok(self.read().await.map_err(Error::without_outcome)?.0)
+    }
+
+    /// Applies the rules of `ACL SETUSER` to a user, which is created if necessary.
+    pub async fn set<R: AsRef<[u8]>>(&self, caller: &User, name: &[u8], rules: &[R]) -> Result<()> {
+        let namespace = self.namespace_numbers().await?;
+        let has_all_channels = self.authenticator.has_all_channels();
+        self.change(|registry| {
+            let context = RuleContext { has_all_channels, namespace: &namespace };
+            let new = User::new(name, random::bits64(), clock::wall_ms(), context).map_err(invalid_rule)?;
+            let mut user = registry.to_change(new.name()).unwrap_or(new);
+            user.apply(rules, context).map_err(invalid_rule)?;
+            registry.put(caller, user).map_err(refusal)
+        })
+        .await
+    }
+
+    /// Creates a user with a generated password, which is returned and cannot be read again later.
+    pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
+        let TokenRequest { name, allow, expires_in, operations_per_second } = request;
+        let rules: Vec<&str> = allow.iter().flat_map(|rules| rules.split_ascii_whitespace()).collect();
+        if operations_per_second == Some(0) {
+            return Err(invalid_value("a token's rate limit must be at least 1 operation per second"));
+        }
+        let namespace = self.namespace_numbers().await?;
+        let (user, token) = {
+            let has_all_channels = self.authenticator.has_all_channels();
+            let context = RuleContext { has_all_channels, namespace: &namespace };
+            let user = User::new(name.as_bytes(), random::bits64(), clock::wall_ms(), context);
+            let mut user = user.map_err(invalid_rule)?;
+            user.apply(&rules, context).map_err(invalid_rule)?;
+            if rules.is_empty() || user.accepts_any_password() || !user.passwords().is_empty() {
+                return Err(invalid_value(
+                    "a token needs rules such as `~* &* +@all`, and none for passwords",
+                ));
+            }
+            let token = new_token(user.id(), &secret_bytes());
+            user.apply(&["on", &format!(">{}", token.expose())], context).map_err(invalid_rule)?;
+            user.expires_ms = expires_in.map(expiry).transpose()?;
+            user.operations_per_second = operations_per_second;
+            (user, token)
+        };
+        self.change(|registry| match registry.to_change(&name) {
+            Some(_) => Err(conflict(format!(
+                "a user named `{name}` already exists; delete it or choose another name"
+            ))),
+            None => registry.put(caller, user.clone()).map_err(refusal),
+        })
+        .await?;
+        Ok((user, token))
+    }
+
+    /// Deletes the users for which `is_selected` holds, or none of them. Returns their number.
+    pub async fn delete(&self, caller: &User, is_selected: impl Fn(&User) -> bool) -> Result<usize> {
+        self.change(|registry| {
+            let mut count = 0;
+            for user in registry.all().iter().filter(|user| is_selected(user)) {
+                count += usize::from(registry.remove(caller, user.name()).map_err(refusal)?);
+            }
+            Ok(count)
+        })
+        .await
+    }
+
+    /// Replaces all users with those of this node's configuration, whose ACL file is read again.
+    pub async fn load_file(&self, caller: &User) -> Result<()> {
+        let (config, namespace) = (self.config.clone(), self.namespace_numbers().await?);
+        let has_all_channels = self.authenticator.has_all_channels();
+        let read = move || configured_users(&config, RuleContext { has_all_channels, namespace: &namespace });
+        let users = blocking::run(read).await.map_err(|error| Error::internal(error.to_string()))?;
+        let users = users.map_err(|error| invalid_value(format!("{error:#}; no user was changed")))?;
+        self.change(|registry| registry.replace_all(caller, users.clone()).map_err(refusal)).await
+    }
+
+    /// Writes all users to `file`.
+    pub async fn save_file(&self, file: &Path) -> Result<()> {
+        write_file(file.to_owned(), acl_file::format(self.list().await?.stored())).await
+    }
+
+    /// Returns the function that looks up namespaces. Rules store numbers, so a stale name could grant access to another one.
+    async fn namespace_numbers(&self) -> Result<impl Fn(&str) -> Option<NamespaceId> + use<>> {
+        let metadata = self.metadata.read_for_update().await?;
+        Ok(move |name: &str| metadata.namespace(name))
+    }
+
+    /// Updates the registry, and applies the result on this node.
+    async fn change<T>(&self, change: impl Fn(&mut UserRegistry) -> Result<T>) -> Result<T> {
+        let (value, is_changed) = self.write(change).await?;
+        if is_changed && let Err(error) = self.confirm().await {
+            tracing::debug!(%error, "users updated, but the local copy could not be refreshed yet");
+        }
+        Ok(value)
+    }
+
+    /// Updates the registry by compare-and-set, retrying on conflict. Also returns whether it changed.
+    async fn write<T>(&self, change: impl Fn(&mut UserRegistry) -> Result<T>) -> Result<(T, bool)> {
+        for _ in 0..META_CONFLICTS_MAX {
+            let (before, version) = self.read().await.map_err(nothing_written)?;
+            let mut registry = before.clone();
+            let value = change(&mut registry)?;
+            if registry == before {
+                return Ok((value, false));
+            }
+            let json = to_json(&registry)?;
+            if json.len() > USERS_BYTES_MAX {
+                return Err(conflict(format!("the users would exceed {USERS_BYTES_MAX} bytes; delete some")));
+            }
+            let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
+            if self.metadata.write_value(users_key(), json, Content::Json, condition).await? {
+                return Ok((value, true));
+            }
+        }
+        Err(Error::not_applied(
+            ErrorKind::OperationRunning,
+            "too many concurrent changes of users; try again",
+        ))
+    }
+
+    /// Returns the current registry and the version of its entry, or 0 if there is no entry yet.
+    async fn read(&self) -> Result<(UserRegistry, u64)> {
+        let entry = self.metadata.read_entry(users_key()).await?;
+        entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
+    }
+}
+
+fn invalid_rule(error: RuleError) -> Error {
+    invalid_value(error.to_string())
+}
+
+fn refusal(error: RegistryError) -> Error {
+    let kind = match error {
+        RegistryError::CannotGrant(_) | RegistryError::HoldsMore(..) => ErrorKind::Forbidden,
+        RegistryError::RemovesDefault | RegistryError::Full => ErrorKind::Conflict,
+    };
+    Error::not_applied(kind, error.to_string())
+}
+
+/// Replaces a file atomically and durably. Only its owner may read it.
+async fn write_file(path: PathBuf, text: String) -> Result<()> {
+    let write = move || {
+        let temporary = path.with_extension(format!("{:016x}.tmp", random::bits64()));
+        let replace = || {
+            let mut file =
+                std::fs::File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            std::fs::rename(&temporary, &path)?;
+            std::fs::File::open(Path::new(".").join(&path).parent().unwrap_or(&path))?.sync_all()
+        };
+        replace().map_err(|error| {
+            let _ = std::fs::remove_file(&temporary);
+            conflict(format!("cannot write {}: {error}", path.display()))
+        })
+    };
+    blocking::run(write).await.map_err(|error| Error::internal(error.to_string()))?
+}
+
+/// Returns the time at which a token that is created now expires, in ms since 1970.
+fn expiry(after: Duration) -> Result<u64> {
+    let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
+    let valid = 1..=quorate_base::limits::TTL_MS_MAX;
+    if !valid.contains(&after_ms) {
+        return Err(invalid_value("a token's lifetime must be between 1 ms and 100 years"));
+    }
+    Ok(clock::wall_ms() + after_ms)
+}
+
+/// Returns cryptographically secure random bytes: `rand`'s default generator is ChaCha, seeded by the OS.
+fn secret_bytes() -> [u8; TOKEN_SECRET_BYTES] {
+    let mut bytes = [0; TOKEN_SECRET_BYTES];
+    bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random::bits64().to_be_bytes()));
+    bytes
+}

@@ -1,0 +1,191 @@
+//! Redis ACLs: what is particular to Quorate. Redis's own tests are in `cluster-tests/compat/redis-suite`.
+
+use std::net::SocketAddr;
+
+use quorate_auth::limits::AUTH_FAILURES_MAX;
+use quorate_common::config::Secret;
+
+use super::is_refused;
+use crate::support::{AuthCluster, Cluster, Redis, eventually};
+
+const KEY: &str = "/v1/kv/default/a";
+
+/// Connects and authenticates, as soon as the node accepts these credentials.
+async fn sign_in(addr: SocketAddr, credentials: &str) -> Redis {
+    eventually("the node accepts the user", async || {
+        let mut redis = Redis::connect(addr).await;
+        (redis.call(&format!("AUTH {credentials}")).await == "+OK").then_some(redis)
+    })
+    .await
+}
+
+/// Waits until a node has the users that the node at `version_of` has. Polling with logins could lock the test out.
+async fn learned(cluster: &Cluster, index: usize, version_of: usize) {
+    let version = |index: usize| cluster.servers[index].node.authenticator().version();
+    eventually("the node has the change", async || (version(index) >= version(version_of)).then_some(()))
+        .await;
+}
+
+async fn status(cluster: &Cluster, authorization: Option<&str>, method: &str, path: &str) -> u16 {
+    let headers: Vec<_> = authorization.map(|value| ("authorization", value)).into_iter().collect();
+    cluster.client(0).send(method, path, &headers, String::new()).await.status
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requirepass_protects_both_protocols_and_gives_no_rights() {
+    let cluster = Cluster::single_with(|config| config.requirepass = Some(Secret::new("pw"))).await;
+    let addr = cluster.servers[0].resp;
+    let mut redis = sign_in(addr, "pw").await;
+    assert_eq!(Redis::connect(addr).await.call("GET a").await, "-NOAUTH Authentication required.");
+    for command in ["SET a 1", "FLUSHDB", "CONFIG SET maxclients 99", "ACL SETUSER app on >x ~* +@all"] {
+        assert_eq!(redis.call(command).await, "+OK", "{command}");
+    }
+    // The last one is `default:pw`.
+    for (authorization, expected) in
+        [(None, 401), (Some("Bearer pw"), 404), (Some("Basic ZGVmYXVsdDpwdw=="), 404)]
+    {
+        assert_eq!(status(&cluster, authorization, "GET", KEY).await, expected, "{authorization:?}");
+    }
+    for path in ["/v1/cluster", "/v1/tokens", "/metrics", "/v1/mirror/default"] {
+        assert_eq!(status(&cluster, Some("Bearer pw"), "GET", path).await, 403, "{path}");
+    }
+    for right in ["admin", "metrics", "replicate"] {
+        assert!(redis.call(&format!("ACL SETUSER default {right}")).await.starts_with("-NOPERM "), "{right}");
+    }
+    assert_eq!(redis.call_args(&["CONFIG", "SET", "requirepass", ""]).await, "+OK");
+    assert_eq!(status(&cluster, None, "GET", KEY).await, 404);
+    assert_eq!(
+        status(&cluster, None, "GET", "/v1/cluster").await,
+        403,
+        "removing the password gives no right"
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_change_applies_to_every_node() {
+    let cluster = Cluster::of(3).await;
+    let addr = |index: usize| cluster.servers[index].resp;
+    let (mut first, mut earlier) = (Redis::connect(addr(0)).await, Redis::connect(addr(2)).await);
+    assert_eq!(first.call("ACL SETUSER app on >old ~* &news +@all").await, "+OK");
+    learned(&cluster, 2, 0).await;
+    assert_eq!(earlier.call("PING").await, "+PONG");
+    let (mut app, mut subscriber) = (sign_in(addr(2), "app old").await, sign_in(addr(2), "app old").await);
+    subscriber.call("SUBSCRIBE news").await;
+
+    assert_eq!(first.call("ACL SETUSER app resetpass >new resetchannels -set").await, "+OK");
+    assert_eq!(first.call("CONFIG SET requirepass pw").await, "+OK");
+    learned(&cluster, 2, 0).await;
+    assert_eq!(subscriber.try_read_reply().await, None, "an idle subscriber is disconnected");
+    assert!(app.call("SET a 1").await.starts_with("-NOPERM "));
+    assert_eq!(app.call("GET a").await, "nil", "as in Redis, a new password ends no connection");
+    assert_eq!(earlier.call("PING").await, "+PONG");
+    let mut new = Redis::connect(addr(2)).await;
+    assert!(new.call("PING").await.starts_with("-NOAUTH "));
+    assert!(new.call("AUTH app old").await.starts_with("-WRONGPASS "));
+    assert_eq!(new.call("AUTH app new").await, "+OK");
+
+    // A new user of the same name does not inherit the connections.
+    assert_eq!(first.call("ACL DELUSER app").await, ":1");
+    assert_eq!(first.call("ACL SETUSER app on >new ~* +@all").await, "+OK");
+    learned(&cluster, 2, 0).await;
+    assert!(is_refused(&mut app, "GET a").await);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_cannot_grant_or_alter_more_than_it_holds() {
+    let secured = AuthCluster::single().await;
+    let mut root = secured.redis(AuthCluster::root()).await;
+    for rules in ["ops on >x admin db=1", "wide on >x ~* +@all", "other on >x ~* +@all db=2"] {
+        assert_eq!(root.call(&format!("ACL SETUSER {rules}")).await, "+OK");
+    }
+    let mut tenant = secured.redis(&secured.token("tenant", &["(~* +@all db=1)"]).await.1).await;
+    assert_eq!(tenant.call("ACL SETUSER helper on >x ~* +@all db=1").await, "+OK");
+    for refused in [
+        "ACL SETUSER new on >x +acl",
+        "ACL SETUSER new on >x db=1,2",
+        "ACL SETUSER helper (~* +get)",
+        "ACL SETUSER helper admin",
+        "ACL SETUSER tenant ~* +@all",
+        "ACL SETUSER ops >mine",
+        "ACL SETUSER ops reset db=1",
+        "ACL SETUSER wide off db=1",
+        "ACL DELUSER helper other",
+        "CONFIG SET requirepass mine",
+        "FUNCTION FLUSH",
+    ] {
+        assert!(tenant.call(refused).await.starts_with("-NOPERM "), "{refused}");
+    }
+    let list = tenant.call("ACL LIST").await;
+    assert!(list.contains("user helper on #") && list.contains("user ops on resetchannels"), "{list}");
+    let (_, ops) = secured.token("limited-admin", &["admin db=1"]).await;
+    for (rules, expected) in [("~* +@all db=1", 201), ("~* +@all", 403), ("metrics db=1", 403)] {
+        let body = serde_json::json!({ "name": format!("t{}", rules.len()), "allow": [rules] }).to_string();
+        assert_eq!(secured.call(Some(&ops), "POST", "/v1/tokens", &body).await.status, expected, "{rules}");
+    }
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guessing_locks_out_passwords_but_not_tokens() {
+    let secured = AuthCluster::single().await;
+    let (_, token) = secured.token("app", &["+ping"]).await;
+    let mut redis = secured.redis(AuthCluster::root()).await;
+    assert_eq!(redis.call("CONFIG SET requirepass weak").await, "+OK");
+    let mut guesses = 0;
+    while redis.call("AUTH guess").await.starts_with("-WRONGPASS ") {
+        guesses += 1;
+    }
+    assert!(guesses >= AUTH_FAILURES_MAX, "{guesses}");
+    assert!(redis.call("AUTH weak").await.starts_with("-ERR too many failed"));
+    assert_eq!(secured.call(Some("weak"), "GET", KEY, "").await.status, 429);
+    assert_eq!(redis.call(&format!("AUTH {token}")).await, "+OK");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_is_checked_again_if_the_rules_change() {
+    let secured = AuthCluster::single().await;
+    let mut root = secured.redis(AuthCluster::root()).await;
+    let mut redis = secured.redis(&secured.token("app", &["~* +@all"]).await.1).await;
+    for command in ["MULTI", "SET a 1", "SET b 1"] {
+        redis.call(command).await;
+    }
+    assert_eq!(root.call("ACL SETUSER app resetkeys ~a").await, "+OK");
+    assert!(redis.call("EXEC").await.starts_with("-NOPERM "));
+    assert_eq!(root.call("EXISTS a b").await, ":0");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_a_key_specification_misses_are_checked_too() {
+    let secured = AuthCluster::single().await;
+    let mut redis =
+        secured.redis(&secured.token("app", &["~k* +geoadd +georadius +sort +rpush"]).await.1).await;
+    redis.call("GEOADD k 1 1 a").await;
+    assert!(redis.call("GEORADIUS k 1 1 1 km STORE k2 STORE z").await.starts_with("-NOPERM "));
+    // The steps of a command need no rules of their own.
+    redis.call("RPUSH k3 2 1").await;
+    assert_eq!(redis.call("SORT k3 STORE k4").await, ":2");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http_needs_the_equivalent_command() {
+    let secured = AuthCluster::single().await;
+    let (_, token) = secured.token("app", &["~* +@all -del -scan"]).await;
+    for (method, path, body, expected) in [
+        ("PUT", KEY, r#"{"value":1}"#, false),
+        ("DELETE", KEY, "", true),
+        ("GET", "/v1/kv/default", "", true),
+        ("POST", "/v1/txn", r#"{"then":[{"op":"delete","key":"a"}]}"#, true),
+    ] {
+        assert_eq!(
+            secured.call(Some(&token), method, path, body).await.status == 403,
+            expected,
+            "{method} {path}"
+        );
+    }
+    secured.stop().await;
+}
