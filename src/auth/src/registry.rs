@@ -1,7 +1,7 @@
 //! The user registry: all users of a cluster, as stored in the meta group, and who may change them.
 //!
 //! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more. Commands, keys
-//! and channels are not compared: as in Redis, whoever may run `ACL SETUSER` may grant any of them.
+//! and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant any of them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

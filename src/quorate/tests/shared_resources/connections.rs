@@ -145,7 +145,7 @@ async fn no_token_can_take_all_connections() {
                 refusal => break refusal,
             }
         };
-        assert!(refusal.contains("this token has 37 connections"), "{refusal}");
+        assert!(refusal.contains("this user has 37 connections"), "{refusal}");
         assert_eq!(cluster.redis_as(1, &other).await.call("INCR n").await, ":1");
         cluster.check_agreement_and_restart(&["GET n"]).await;
     }

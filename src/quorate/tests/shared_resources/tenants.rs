@@ -72,7 +72,7 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
         let padding = "x".repeat(1_000_000);
         let loads: Vec<_> = (0..9).map(|number| format!("SCRIPT LOAD --{number}{padding}")).collect();
         let replies = pipeline(&mut greedy, &loads).await;
-        assert!(replies[7].starts_with('"') && replies[8].contains("this token's share"), "{replies:?}");
+        assert!(replies[7].starts_with('"') && replies[8].contains("this user's share"), "{replies:?}");
         assert_eq!(
             pipeline(&mut greedy, &loads[..1]).await,
             replies[..1],
