@@ -264,6 +264,8 @@ NEWER_TEMPLATES = {
         "zset": "{ZRANK|ZREVRANK} zset member WITHSCORE",
         "stream": """
             XREAD [COUNT count] STREAMS stream +
+            2 XADD stream [NOMKSTREAM] {KEEPREF|DELREF|ACKED} [{MAXLEN [=|~] length_max|MINID [=|~] id} [LIMIT count]] new_id member value
+            3 XTRIM stream {MAXLEN [=|~] length_max|MINID [=|~] id} [LIMIT count] {KEEPREF|DELREF|ACKED}
             2 XDELEX stream [KEEPREF|DELREF|ACKED] IDS {1 id|2 id id|count id}
             2 XACKDEL stream group [KEEPREF|DELREF|ACKED] IDS {1 id|2 id id|count id}
         """,

@@ -29,7 +29,7 @@ const STILL_REFERENCED: i64 = 2;
 
 /// The treatment of an entry that is pending in a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Policy {
+pub(super) enum Policy {
     /// Delete the entry, and leave it pending.
     KeepRef,
     /// Delete the entry, and remove it from all pending entries lists.
@@ -38,15 +38,20 @@ enum Policy {
     Acked,
 }
 
+impl Policy {
+    pub(super) fn from_keyword(option: &[u8]) -> Option<Self> {
+        let policies = [("keepref", Self::KeepRef), ("delref", Self::DelRef), ("acked", Self::Acked)];
+        policies.into_iter().find(|(name, _)| is_keyword(option, name)).map(|(_, policy)| policy)
+    }
+}
+
 /// Parses `[KEEPREF | DELREF | ACKED] IDS numids id …`, in any order. The IDs are not parsed yet.
 fn parse_options(mut rest: &[Bytes]) -> Result<(Policy, &[Bytes]), Rejection> {
-    let policies = [("keepref", Policy::KeepRef), ("delref", Policy::DelRef), ("acked", Policy::Acked)];
     let (mut policy, mut ids) = (None, None);
     while let [option, after @ ..] = rest {
-        let named = policies.iter().find(|(name, _)| is_keyword(option, name));
-        rest = match (named, after) {
-            (Some((_, named)), _) if policy.is_none() => {
-                policy = Some(*named);
+        rest = match (Policy::from_keyword(option), after) {
+            (Some(named), _) if policy.is_none() => {
+                policy = Some(named);
                 after
             }
             (None, [count, after @ ..]) if is_keyword(option, "ids") => {

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::delete::Policy;
+use super::trim::trim;
 use super::{EntryStream, StreamEntry, StreamId};
 use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{
@@ -70,7 +72,7 @@ pub(crate) fn id_reply(id: StreamId) -> CollectionReply {
     CollectionReply::Bytes(id.to_string().into())
 }
 
-fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn xadd(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let (options, rest) = TrimOptions::parse(arguments, true)?;
     let requested = rest.first().map(|text| NewId::parse(text)).transpose()?;
@@ -86,8 +88,16 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> C
         return Ok(CollectionReply::Null);
     }
     let id = requested.after(stream.last_id, now_ms)?;
-    stream.add(id, fields);
-    options.trim(stream);
+    if matches!(options.policy, None | Some(Policy::KeepRef)) {
+        stream.add(id, fields);
+        options.trim(stream, budget)?;
+    } else {
+        // The other policies may exceed the budget, and the entry must not stay in that case. The clone shares its pages.
+        let mut changed = stream.clone();
+        changed.add(id, fields);
+        options.trim(&mut changed, budget)?;
+        *stream = changed;
+    }
     Ok(id_reply(id))
 }
 
@@ -141,6 +151,7 @@ struct TrimOptions {
     limit: Option<usize>,
     /// Whether `NOMKSTREAM` was given, so that `XADD` does not create a missing stream.
     must_exist: bool,
+    policy: Option<Policy>,
 }
 
 #[derive(Debug)]
@@ -167,6 +178,13 @@ impl TrimOptions {
                 }
                 [option, after @ ..] if is_xadd && is_keyword(option, "nomkstream") => {
                     options.must_exist = true;
+                    after
+                }
+                [option, after @ ..]
+                    if options.policy.is_none()
+                        && let Some(policy) = Policy::from_keyword(option) =>
+                {
+                    options.policy = Some(policy);
                     after
                 }
                 _ => return Ok((options, rest)),
@@ -209,19 +227,18 @@ impl TrimOptions {
     }
 
     /// Removes the oldest entries. Returns how many.
-    fn trim(&self, stream: &mut EntryStream) -> usize {
-        let excess = match self.strategy {
-            None => return 0,
-            Some(TrimStrategy::MaxLen(len)) => stream.len().saturating_sub(len),
-            Some(TrimStrategy::MinId(id)) => stream.index_of(id),
+    fn trim(&self, stream: &mut EntryStream, budget: &mut ReplyBudget) -> Result<usize, Rejection> {
+        let (excess, end) = match self.strategy {
+            None => return Ok(0),
+            Some(TrimStrategy::MaxLen(len)) => (stream.len().saturating_sub(len), stream.len()),
+            Some(TrimStrategy::MinId(id)) => (usize::MAX, stream.index_of(id)),
         };
         let count = excess.min(self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
-        stream.trim(count);
-        count
+        trim(stream, count, end, self.policy.unwrap_or(Policy::KeepRef), budget)
     }
 }
 
-fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (options, rest) = TrimOptions::parse(arguments, false)?;
     if !rest.is_empty() {
         return Err(syntax_error());
@@ -230,7 +247,7 @@ fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> 
         return Err(redis_error("syntax error, XTRIM must be called with a trimming strategy"));
     }
     options.check_limit()?;
-    Ok(CollectionReply::count(options.trim(stream)))
+    Ok(CollectionReply::count(options.trim(stream, budget)?))
 }
 
 fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

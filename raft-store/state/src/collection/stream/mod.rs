@@ -5,6 +5,7 @@ pub(super) mod entries;
 pub(crate) mod group_tables;
 pub(super) mod groups;
 pub(super) mod info;
+mod trim;
 
 use std::fmt;
 

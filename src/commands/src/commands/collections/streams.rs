@@ -29,7 +29,7 @@ const XDEL_EVENT: &str = "The keyspace event `xdel` is also sent if only pending
 pub(super) const COMMANDS: &[DataCommand] = &[
     Row::new("stream", "xadd", -5, Fast, &[UPDATE], Varying)
         .docs("5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream.")
-        .differs("`~` trims exactly."),
+        .differs("`~` trims exactly. Accepts `KEEPREF`, `DELREF` and `ACKED`, as Redis 8.2 does."),
     Row::new("stream", "xlen", 2, Fast, &[], Stable)
         .docs("5.0.0", "O(1)", "Get the number of entries in a stream."),
     Row::new("stream", "xrange", -4, Range, &[ACCESS], Stable)
@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .differs(XDEL_EVENT),
     Row::new("stream", "xtrim", -4, Slow, &[DELETE], Varying)
         .docs("5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries.")
-        .differs("`~` trims exactly."),
+        .differs("`~` trims exactly. Accepts `KEEPREF`, `DELREF` and `ACKED`, as Redis 8.2 does."),
     Row::new("stream", "xsetid", -3, Fast, &[UPDATE], Stable)
         .docs("5.0.0", "O(1)", "Set the last generated id of a stream."),
     Row::new("stream", "xack", -4, Fast, &[UPDATE], Stable)

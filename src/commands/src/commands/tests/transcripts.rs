@@ -73,3 +73,9 @@ fn collections_handle_edge_arguments_as_redis() {
 fn hash_field_expiry_matches_redis() {
     replay(include_str!("transcripts/hash_expiry.txt"));
 }
+
+/// Recorded from Redis 8.8.
+#[test]
+fn stream_trimming_policies_reply_as_redis_8() {
+    replay(include_str!("transcripts/stream_trimming.txt"));
+}
