@@ -5,6 +5,10 @@
 //! two boot clocks does not add up, and a message or an entry that arrives late cannot undo the time that has passed. A
 //! replica that becomes leader continues from its estimate. If it has none, because no leader has reached it since it
 //! started, it adds the wall-clock time since the last entry.
+//!
+//! An entry also carries the leader's wall clock, from which the state machine converts Unix times. That clock is
+//! reported as group time plus a constant, which each leader takes over from the log and changes only if its own wall
+//! clock disagrees. A Unix time is thus read back exactly, although clocks jitter and a failover shifts group time.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -14,7 +18,7 @@ use quorate_state::map::TtlMap;
 use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
 
-use crate::limits::{CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX};
+use crate::limits::{CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, WALL_CLOCK_TOLERANCE_MS};
 
 const UNSET: i64 = i64::MIN;
 
@@ -28,11 +32,18 @@ pub(crate) struct GroupClock {
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
     led: RwLock<Option<LeaderId>>,
+    /// How far the wall clock in this leader's entries is ahead of group time, in ms.
+    unix_offset_ms: AtomicI64,
 }
 
 impl GroupClock {
     pub(crate) fn new() -> Self {
-        Self { offset: AtomicI64::new(UNSET), adjusted_at_ms: Mutex::new(None), led: RwLock::new(None) }
+        Self {
+            offset: AtomicI64::new(UNSET),
+            adjusted_at_ms: Mutex::new(None),
+            led: RwLock::new(None),
+            unix_offset_ms: AtomicI64::new(0),
+        }
     }
 
     /// Returns the estimated time on the leader's clock, in ms, or 0 before any time was received.
@@ -41,6 +52,22 @@ impl GroupClock {
             UNSET => 0,
             offset => boot_ms().saturating_add_signed(offset),
         }
+    }
+
+    /// Returns the group time and the wall clock for a new entry of this leader, in ms.
+    pub(crate) fn entry_times(&self) -> (u64, u64) {
+        let time_ms = self.now_ms();
+        let unix_ms = time_ms.saturating_add_signed(self.unix_offset_ms.load(Ordering::Relaxed));
+        let wall_ms = wall_ms();
+        if unix_ms.abs_diff(wall_ms) <= WALL_CLOCK_TOLERANCE_MS {
+            return (time_ms, unix_ms);
+        }
+        // A pause of this thread between the two readings is not a step of the clock.
+        if self.now_ms().abs_diff(time_ms) > 1 {
+            return (time_ms, unix_ms);
+        }
+        self.unix_offset_ms.store(wall_ms.wrapping_sub(time_ms).cast_signed(), Ordering::Relaxed);
+        (time_ms, wall_ms)
     }
 
     /// Returns whether this node, as leader `leader`, may timestamp entries with its own clock. It may once
@@ -79,6 +106,8 @@ impl GroupClock {
         let mut adjusted_at_ms = self.adjusted_at_ms.lock();
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
         self.advance_to(recorded.resume_time(adjusted_at_ms.is_some(), wall_ms()));
+        self.unix_offset_ms
+            .store(recorded.wall_ms.wrapping_sub(recorded.time_ms).cast_signed(), Ordering::Relaxed);
         *adjusted_at_ms = Some(boot_ms());
         let mut led = self.led.write();
         *led = (*led).max(Some(*leader));
@@ -195,6 +224,20 @@ mod tests {
         assert!(clock.synchronized_ms().is_some() && clock.leads(&OWN) && !clock.leads(&LeaderId::new(3, 1)));
         clock.follow(&OTHER, ClockReading::received_now(20 * HOUR));
         assert_about(&clock, 11 * HOUR);
+    }
+
+    #[test]
+    fn leader_keeps_the_unix_offset_of_the_log_unless_its_wall_clock_disagrees() {
+        let offset_after_failover = |logged_wall_ms: u64| {
+            let clock = GroupClock::new();
+            clock.follow(&OTHER, ClockReading::received_now(HOUR));
+            clock.lead(&OWN, &map_at(HOUR, logged_wall_ms));
+            let (time_ms, wall_ms) = clock.entry_times();
+            (wall_ms - time_ms).abs_diff(logged_wall_ms - HOUR)
+        };
+        // An attempt during which the thread was paused says nothing.
+        assert!((0..100).any(|_| offset_after_failover(wall_ms() - WALL_CLOCK_TOLERANCE_MS / 2) == 0));
+        assert!((0..100).any(|_| offset_after_failover(wall_ms() - HOUR) >= HOUR - 1));
     }
 
     #[test]

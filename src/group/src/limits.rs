@@ -223,3 +223,7 @@ pub const LATCH_TICKETS_MAX: usize = 65_536;
 pub const KEY_STATS_KEYS: usize = 1 << 16;
 /// The access counts of keys halve after this many seconds.
 pub const KEY_STATS_HALF_LIFE_S: u32 = 60;
+
+/// How far a leader's wall clock may be from the one that its group's log implies, in ms. A larger difference counts as a
+/// step of the clock. It must exceed the shift of group time at a failover, and the skew between synchronized machines.
+pub const WALL_CLOCK_TOLERANCE_MS: u64 = 100;

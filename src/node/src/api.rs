@@ -226,7 +226,7 @@ impl Node {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
             }
             ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
-            ValuePart::Metadata | ValuePart::DryRun(_) | ValuePart::Preview => 0,
+            ValuePart::Metadata | ValuePart::UnixTime | ValuePart::DryRun(_) | ValuePart::Preview => 0,
         }
     }
 

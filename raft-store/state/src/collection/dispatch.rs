@@ -259,11 +259,12 @@ impl CollectionCall {
         }
     }
 
-    /// Returns the call to execute at group time `now_ms`. A write that needs the time gets it as its last argument.
-    pub(crate) fn at(&self, now_ms: u64) -> Cow<'_, Self> {
+    /// Returns the call to execute at group time `now_ms` and Unix time `wall_ms`. A write that needs the times gets
+    /// both in its last argument.
+    pub(crate) fn at(&self, now_ms: u64, wall_ms: u64) -> Cow<'_, Self> {
         let mut call = Cow::Borrowed(self);
         if self.command.uses_group_time && self.command.is_write() {
-            call.to_mut().arguments.push(Bytes::copy_from_slice(&now_ms.to_le_bytes()));
+            call.to_mut().arguments.push([now_ms.to_le_bytes(), wall_ms.to_le_bytes()].concat().into());
         }
         call
     }

@@ -1,8 +1,8 @@
 //! The hash commands that set, read or remove field deadlines, and `HGETDEL`.
 //!
-//! Their planners parse Redis's options and convert times to TTLs, so the arguments here have fixed positions. An
-//! *expiry* is a TTL in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a command runs,
-//! because the map removes those first.
+//! Their planners parse Redis's options, so the arguments here have fixed positions. An *expiry* is a TTL in ms, `@` and
+//! a Unix time in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a command runs, because the
+//! map removes those first.
 
 use std::collections::BTreeSet;
 
@@ -51,13 +51,16 @@ enum FieldExpiry {
 }
 
 impl FieldExpiry {
-    fn parse(argument: &[u8]) -> Result<Self, Rejection> {
-        Ok(match argument {
-            b"keep" => Self::Keep,
-            b"persist" => Self::Persist,
-            b"0" => Self::Delete,
-            ttl_ms => Self::AfterMs(u64::try_from(integer(ttl_ms)?).map_err(|_| syntax_error())?),
-        })
+    /// Parses an expiry when the Unix time is `wall_ms`.
+    fn parse(argument: &[u8], wall_ms: u64) -> Result<Self, Rejection> {
+        let number = |text| u64::try_from(integer(text)?).map_err(|_| syntax_error());
+        let ttl_ms = match argument {
+            b"keep" => return Ok(Self::Keep),
+            b"persist" => return Ok(Self::Persist),
+            [b'@', at_ms @ ..] => number(at_ms)?.saturating_sub(wall_ms),
+            ttl_ms => number(ttl_ms)?,
+        };
+        Ok(if ttl_ms == 0 { Self::Delete } else { Self::AfterMs(ttl_ms) })
     }
 
     fn apply(self, hash: &mut Hash, field: &[u8], now_ms: u64) {
@@ -70,9 +73,10 @@ impl FieldExpiry {
     }
 }
 
-/// Returns the keyspace event for the expiry in the first argument.
+/// Returns the keyspace event for the expiry in the first argument. A Unix time counts as a future one, because the
+/// planner turns a past one into a TTL of 0.
 fn expiry_events(arguments: &[Bytes]) -> &'static [&'static str] {
-    match arguments.first().map(|expiry| FieldExpiry::parse(expiry)) {
+    match arguments.first().map(|expiry| FieldExpiry::parse(expiry, 0)) {
         Some(Ok(FieldExpiry::Persist)) => &["hpersist"],
         Some(Ok(FieldExpiry::Delete)) => &["hdel"],
         Some(Ok(FieldExpiry::AfterMs(_))) => &["hexpire"],
@@ -81,18 +85,18 @@ fn expiry_events(arguments: &[Bytes]) -> &'static [&'static str] {
 }
 
 fn hsetex_events(arguments: &[Bytes]) -> &'static [&'static str] {
-    match arguments.first().map(|expiry| FieldExpiry::parse(expiry)) {
+    match arguments.first().map(|expiry| FieldExpiry::parse(expiry, 0)) {
         Some(Ok(FieldExpiry::Delete)) => &["hset", "hdel"],
         Some(Ok(FieldExpiry::AfterMs(_))) => &["hset", "hexpire"],
         _ => &["hset"],
     }
 }
 
-/// Splits off the expiry, which is the first argument, and the group time, which is the last.
+/// Splits off the expiry, which is the first argument, and the group time, which is in the last.
 fn expiry_and_time(arguments: &[Bytes]) -> Result<(FieldExpiry, &[Bytes], u64), Rejection> {
-    let [expiry, others @ .., now_ms] = arguments else { return Err(syntax_error()) };
-    let now_ms = u64::from_le_bytes(*now_ms.first_chunk().ok_or_else(syntax_error)?);
-    Ok((FieldExpiry::parse(expiry)?, others, now_ms))
+    let [expiry, others @ .., times] = arguments else { return Err(syntax_error()) };
+    let ([now_ms, wall_ms], []) = times.as_chunks() else { return Err(syntax_error()) };
+    Ok((FieldExpiry::parse(expiry, u64::from_le_bytes(*wall_ms))?, others, u64::from_le_bytes(*now_ms)))
 }
 
 /// `hexpire ttl nx|xx|gt|lt|always field …`

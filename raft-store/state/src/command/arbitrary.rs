@@ -93,12 +93,18 @@ fn ttl_ms() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..120u64, 1 => Just(u64::MAX)]
 }
 
+/// Returns Unix times before and after the wall clocks of the tests.
+fn unix_ms() -> impl Strategy<Value = u64> {
+    prop_oneof![8 => 0..4000u64, 1 => Just(u64::MAX)]
+}
+
 fn expiry() -> impl Strategy<Value = Expiry> {
     prop_oneof![
         Just(Expiry::Default),
         Just(Expiry::Never),
         ttl_ms().prop_map(Expiry::AfterMs),
         ttl_ms().prop_map(Expiry::JitteredMs),
+        unix_ms().prop_map(Expiry::AtMs),
         Just(Expiry::Keep)
     ]
 }
@@ -352,6 +358,8 @@ fn redis() -> impl Strategy<Value = Command> {
             .prop_map(|(key, part)| Command::Get(Get { key, part })),
         3 => (key(), ttl_ms(), expire_only())
             .prop_map(|(key, ttl_ms, only)| Command::Expire(Expire { key, ttl_ms, only })),
+        1 => (key(), unix_ms(), expire_only())
+            .prop_map(|(key, at_ms, only)| Command::ExpireAt(ExpireAt { key, at_ms, only })),
         2 => (key(), prop_oneof![4 => 0..12u64, 1 => Just(SetRange::AT_END)], value(), len_max()).prop_map(
             |(key, offset, value, len_max)| Command::SetRange(SetRange { key, offset, value, len_max })
         ),

@@ -43,7 +43,7 @@ impl CommandKind for OnCollection {
             None => self.call.command.kind().empty(),
         };
         let is_large = found.is_some_and(|found| found.record.is_large());
-        let call = self.call.at(map.time_ms());
+        let call = self.call.at(map.time_ms(), map.wall_ms());
         let mut budget = map.budget.clone();
         let outcome = match is_large.then(|| map.keyspace.large_collection(at)).flatten() {
             // Modify in place: modifying a clone would copy hundreds of page pointers.

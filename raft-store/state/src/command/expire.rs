@@ -1,5 +1,5 @@
-//! The commands that change TTLs: `expire` (like Redis's `PEXPIRE`), `touch` and `persist` for one key, and
-//! `set-ttl-policies` for namespaces.
+//! The commands that change TTLs: `expire` and `expire-at` (like Redis's `PEXPIRE` and `PEXPIREAT`), `touch` and
+//! `persist` for one key, and `set-ttl-policies` for namespaces.
 //!
 //! Changing a key's deadline preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different deadlines.
@@ -42,6 +42,31 @@ impl CommandKind for Expire {
             return Ok(Reply::Deleted { deleted: true, version: map.version() });
         }
         map.set_deadline(at, current, deadline).map(Reply::Written)
+    }
+}
+
+/// Like [`Expire`], for a Unix time. The wall clock in the log converts it to group time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpireAt {
+    /// The key.
+    pub key: Key,
+    /// The Unix time at which the key expires, in ms. A time that has passed deletes the key.
+    pub at_ms: u64,
+    /// The condition on the current deadline.
+    pub only: ExpireCondition,
+}
+
+impl CommandKind for ExpireAt {
+    const TAG: u8 = 41;
+    const NAME: &str = "expire-at";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let ttl_ms = self.at_ms.saturating_sub(map.wall_ms());
+        Expire { key: self.key.clone(), ttl_ms, only: self.only }.apply(map)
     }
 }
 

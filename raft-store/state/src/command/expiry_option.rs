@@ -18,6 +18,8 @@ pub enum Expiry {
     JitteredMs(u64),
     /// The key's current deadline, if any. A new key gets that of [`Expiry::Default`].
     Keep,
+    /// The key expires at this Unix time, in ms, by the wall clock in the log. It gets no jitter.
+    AtMs(u64),
 }
 
 impl Expiry {
@@ -26,13 +28,19 @@ impl Expiry {
         if let Self::JitteredMs(ms) = self { Self::AfterMs(ms) } else { self }
     }
 
+    /// Converts a Unix time to the TTL that remains when the wall clock is `wall_ms`.
+    pub(crate) fn relative_to(self, wall_ms: u64) -> Self {
+        if let Self::AtMs(at_ms) = self { Self::AfterMs(at_ms.saturating_sub(wall_ms)) } else { self }
+    }
+
     /// Returns the deadline of a key written at group time `now_ms` whose previous deadline was `current`,
-    /// ignoring the namespace's TTL policy.
+    /// ignoring the namespace's TTL policy. A Unix time must have been converted with [`Self::relative_to`].
     pub(crate) fn deadline(self, now_ms: u64, current: Option<u64>) -> Option<u64> {
         match self {
             Self::Default | Self::Never => None,
             Self::AfterMs(ms) | Self::JitteredMs(ms) => Some(now_ms.saturating_add(ms).min(DEADLINE_MS_MAX)),
             Self::Keep => current,
+            Self::AtMs(_) => unreachable!("a Unix time is converted to a TTL first"),
         }
     }
 }

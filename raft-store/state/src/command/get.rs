@@ -41,6 +41,7 @@ impl CommandKind for Get {
             return Ok(Reply::Found(None));
         };
         let entry = found.to_part(&self.part, &mut budget);
+        let entry = map.complete_part(entry, &self.part);
         map.budget = budget;
         // Charge only value reads here: a collection command has already charged its reply.
         if matches!(

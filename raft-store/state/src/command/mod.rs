@@ -69,7 +69,7 @@ pub use delegated::Delegated;
 pub use delete::{Delete, Evict, Flush, Victim};
 pub use dispatch::Access;
 use dispatch::{CommandCodec, CommandKind, commands};
-pub use expire::{Expire, ExpireCondition, Persist, SetTtlPolicies, Touch};
+pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, SetTtlPolicies, Touch};
 pub use expiry_option::Expiry;
 pub use fill::Fill;
 pub use get::Get;
@@ -137,6 +137,8 @@ commands! {
     NextVersion,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,
+    /// Set a key's expiry as a Unix time, subject to a condition on its current one.
+    ExpireAt,
     /// Overwrite a byte range of a value.
     SetRange,
     /// Set or clear one bit of a value.

@@ -78,7 +78,12 @@ impl ValuePart {
         match self {
             Self::Call(call) => call.work_bytes(scan_bytes),
             Self::Range(_) | Self::DryRun(_) | Self::Preview => scan_bytes(),
-            Self::Full | Self::Metadata | Self::UnlessLarge | Self::Speculative | Self::UpTo(_) => 0,
+            Self::Full
+            | Self::Metadata
+            | Self::UnixTime
+            | Self::UnlessLarge
+            | Self::Speculative
+            | Self::UpTo(_) => 0,
         }
     }
 }

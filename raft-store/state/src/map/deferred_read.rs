@@ -93,6 +93,9 @@ impl TtlMap {
         {
             return intent;
         }
+        if matches!(part, ValuePart::UnixTime) {
+            return self.get_part(key, part);
+        }
         self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 

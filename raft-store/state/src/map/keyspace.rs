@@ -49,7 +49,8 @@ pub struct Keyspace {
 pub(crate) struct MapHeader {
     /// Group time: the largest leader time of all applied entries, ms.
     pub(crate) time_ms: u64,
-    /// The leader's wall clock from the log entry that last moved group time, ms since 1970.
+    /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep its
+    /// distance from group time constant unless the clock steps, so Unix times convert to group time and back exactly.
     pub(crate) wall_ms: u64,
     /// The group's version counter, which mutations increment.
     pub(crate) version: u64,

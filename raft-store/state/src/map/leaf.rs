@@ -113,7 +113,7 @@ impl FoundRecord<'_> {
         // A metadata read needs only the length, so skip the decompression.
         let stored = match part {
             _ if !should_decompress => Ok(self.value().into()),
-            ValuePart::Metadata => Ok(Cow::default()),
+            ValuePart::Metadata | ValuePart::UnixTime => Ok(Cow::default()),
             ValuePart::Preview if self.uncompressed_len() > HEAVY_STRING_BYTES as u64 => Ok(Cow::default()),
             _ => self.uncompressed(),
         };

@@ -259,7 +259,21 @@ impl TtlMap {
 
     /// Does the same as [`Self::get`], but returns only a part of the value.
     pub fn get_part(&self, key: &Key, part: &ValuePart) -> Lookup {
-        self.view().look_up(KeyLocation::of(key), |found| found.to_part(part, &mut ReplyBudget::default()))
+        let read = |found: &FoundRecord<'_>| {
+            self.complete_part(found.to_part(part, &mut ReplyBudget::default()), part)
+        };
+        self.view().look_up(KeyLocation::of(key), read)
+    }
+
+    /// Adds to the part of an entry what depends on the map and not on the record.
+    #[inline]
+    pub(crate) fn complete_part(&self, entry: Entry, part: &ValuePart) -> Entry {
+        match part {
+            ValuePart::UnixTime => {
+                entry.with_unix_offset(self.wall_ms().wrapping_sub(self.time_ms()).cast_signed())
+            }
+            _ => entry,
+        }
     }
 
     /// Returns the group time, ms: the largest leader time of all applied log entries.

@@ -8,7 +8,7 @@ use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 
 use super::IndexRange;
 use crate::chunk::Value;
-use crate::collection::CollectionCall;
+use crate::collection::{CollectionCall, CollectionReply};
 use crate::command::{Content, content, decompress, put_content};
 
 /// The part of a value that a read returns. The entry's metadata is always returned.
@@ -37,6 +37,8 @@ pub enum ValuePart {
     /// The first [`PREVIEW_BYTES`] of a string, unless it is slow to decompress. For a collection, the [length](Entry::len)
     /// is the number of its elements. Such a read is no access: it makes the key neither hot nor recently used.
     Preview,
+    /// The metadata, and what converts its times to Unix time; see [`Entry::unix_offset_ms`].
+    UnixTime,
 }
 
 impl ValuePart {
@@ -45,7 +47,7 @@ impl ValuePart {
         match self {
             Self::Full | Self::UnlessLarge | Self::Speculative => value,
             Self::UpTo(bytes) if value.len() as u64 <= *bytes => value,
-            Self::UpTo(_) | Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
+            Self::UpTo(_) | Self::Metadata | Self::UnixTime | Self::Call(_) | Self::DryRun(_) => &[],
             Self::Preview => &value[..value.len().min(PREVIEW_BYTES)],
             Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
@@ -69,6 +71,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
         ValuePart::UnlessLarge => out.push(4),
         ValuePart::Preview => out.push(7),
         ValuePart::Speculative => out.push(8),
+        ValuePart::UnixTime => out.push(9),
         ValuePart::UpTo(bytes) => {
             out.push(6);
             put_varint(out, *bytes);
@@ -96,6 +99,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
         6 => ValuePart::UpTo(input.varint()?),
         7 => ValuePart::Preview,
         8 => ValuePart::Speculative,
+        9 => ValuePart::UnixTime,
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }
@@ -127,6 +131,21 @@ impl Entry {
     /// If no command could have produced the value.
     pub fn validate(&self) -> Result<(), DecodeError> {
         Value::of(self).validate()
+    }
+
+    /// Turns an entry without its value into the result of a [`ValuePart::UnixTime`] read. The value becomes the Unix time
+    /// of `modified_ms` rather than the offset, so that it stays valid if the entry is converted to another group's clock.
+    pub fn with_unix_offset(self, offset_ms: i64) -> Self {
+        let unix_ms = self.modified_ms.cast_signed().wrapping_add(offset_ms);
+        Self { value: CollectionReply::Int(unix_ms).encode(), ..self }
+    }
+
+    /// Returns how far Unix time is ahead of the entry's times, in ms, if it was read with [`ValuePart::UnixTime`].
+    pub fn unix_offset_ms(&self) -> Option<i64> {
+        let Ok(CollectionReply::Int(unix_ms)) = CollectionReply::decode(self.value.clone()) else {
+            return None;
+        };
+        Some(unix_ms.wrapping_sub(self.modified_ms.cast_signed()))
     }
 
     /// Returns whether the entry is a large collection that was read without its elements.

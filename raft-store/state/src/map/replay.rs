@@ -156,12 +156,14 @@ impl ReplayEntry {
     pub fn read(entry: CommandBatch) -> Result<Self, DecodeError> {
         let commands = entry.commands().collect::<Result<Vec<_>, _>>()?;
         let sets = commands.iter().map(|command| match command {
+            // A Unix time needs the wall clock of the map, which the parallel writes do not have.
+            Command::Set(Set { expiry: Expiry::AtMs(_), .. }) => None,
             Command::Set(set) if set.always_succeeds() && set.key.namespace() < FILL_LEASES => Some(set),
             _ => None,
         });
         let ttl = |set: &Set| match set.expiry {
             Expiry::AfterMs(ms) | Expiry::JitteredMs(ms) => ms,
-            Expiry::Default | Expiry::Never | Expiry::Keep => u64::MAX,
+            Expiry::Default | Expiry::Never | Expiry::Keep | Expiry::AtMs(_) => u64::MAX,
         };
         let ttl_min_ms = sets.clone().flatten().map(ttl).min().unwrap_or(u64::MAX);
         let locate = |set: &Set| {

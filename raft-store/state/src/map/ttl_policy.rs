@@ -61,6 +61,7 @@ impl Keyspace {
         current: Option<Stamp>,
     ) -> Option<u64> {
         let (now_ms, old) = (self.time_ms(), current.and_then(|stamp| stamp.deadline));
+        let expiry = expiry.relative_to(self.wall_ms());
         let Some(policy) = self.ttl_policies().get(&at.key.namespace) else {
             return expiry.deadline(now_ms, old);
         };
@@ -68,7 +69,9 @@ impl Keyspace {
             Expiry::Default => policy.default_ms.or(policy.max_ms),
             Expiry::Keep if current.is_none() => policy.default_ms.or(policy.max_ms),
             Expiry::JitteredMs(ttl_ms) => Some(ttl_ms),
-            Expiry::Never | Expiry::AfterMs(_) | Expiry::Keep => return expiry.deadline(now_ms, old),
+            Expiry::Never | Expiry::AfterMs(_) | Expiry::AtMs(_) | Expiry::Keep => {
+                return expiry.deadline(now_ms, old);
+            }
         };
         let ttl_ms = policy.with_jitter(ttl_ms?.min(policy.max_ms.unwrap_or(u64::MAX)), self.version() + 1);
         Expiry::AfterMs(ttl_ms).deadline(now_ms, old)

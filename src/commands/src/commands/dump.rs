@@ -95,7 +95,11 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     };
     let remaining_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
-    let expiry = if ttl == 0 { Expiry::Never } else { Expiry::AfterMs(remaining_ms) };
+    let expiry = match ttl {
+        0 => Expiry::Never,
+        at_ms if options.is_absolute => Expiry::AtMs(at_ms),
+        ttl_ms => Expiry::AfterMs(ttl_ms),
+    };
     let command = match restored {
         Some((content, value)) if ttl == 0 || remaining_ms > 0 => {
             Command::Set(Set { key, value, content, expiry, condition })

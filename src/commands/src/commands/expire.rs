@@ -1,17 +1,13 @@
 //! `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`. A time in the past deletes the key.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Expire, ExpireCondition, Rejection, Reply};
+use quorate_state::command::{ExpireCondition, Rejection, Reply};
 
 use super::args::{PlanResult, at_least, fallback_reply, is_keyword, key, write_one};
 use super::expiry_time::ExpiryFormat;
 use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
 use crate::plan::Context;
 use crate::protocol::Value;
-
-/// How the commands that take a timestamp differ from Redis.
-const CONVERTED_ONCE: &str =
-    "The timestamp is converted to a TTL once, using the wall clock of the node that receives the command.";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "expire", -3, WRITE_FAST, KeyPositions::ONE)
@@ -22,19 +18,16 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::Px, "pexpire")),
     Spec::new("generic", "expireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.2.0", "O(1)", "Set a key's expiry as a Unix timestamp in seconds.")
-        .differs(CONVERTED_ONCE)
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::ExAt, "expireat")),
     Spec::new("generic", "pexpireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(1)", "Set a key's expiry as a Unix timestamp in milliseconds.")
-        .differs(CONVERTED_ONCE)
         .planned_by(|context, args| expire_in(context, args, ExpiryFormat::PxAt, "pexpireat")),
 ];
 
 fn expire_in(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &str) -> PlanResult {
     let ([name, amount], options) = at_least(args)?;
     let only = parse_condition(options)?;
-    let ttl_ms = form.remaining_ms(context, amount, command)?;
-    let command = Command::Expire(Expire { key: key(context, name)?, ttl_ms, only });
+    let command = form.parse(context, amount, command)?.command(key(context, name)?, only);
     Ok(write_one(command, |reply| match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::Int(1),
         Reply::Rejected(Rejection::Missing | Rejection::ConditionNotMet) => Value::Int(0),

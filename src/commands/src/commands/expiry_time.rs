@@ -1,9 +1,11 @@
 //! Expiry times in command arguments: seconds or milliseconds, relative or as a Unix timestamp.
 //!
-//! The store accepts only relative times, which it measures in group time. The node that receives a command
-//! therefore converts a timestamp once, using its own wall clock.
+//! A timestamp reaches the store as it is, and the key's group converts it to group time, so that it can be read back
+//! exactly. The node that receives a command only checks whether the time has passed, using its own wall clock.
 
 use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_state::command::{Command, Expire, ExpireAt, ExpireCondition, Expiry};
 
 use super::args::{integer, one_of, syntax_error};
 use crate::plan::Context;
@@ -36,23 +38,54 @@ impl ExpiryFormat {
         }
     }
 
-    /// Returns the milliseconds until the expiry time, or 0 if it has passed. `command` is used in the error.
-    pub(super) fn remaining_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
+    /// Parses an amount in this format. `command` is used in the error.
+    pub(super) fn parse(self, context: &Context, amount: &[u8], command: &str) -> Result<ExpiryTime, Value> {
         let at_ms = self.at_ms(context, integer(amount)?).ok_or_else(|| invalid(command))?;
-        Ok(u64::try_from(at_ms).map_or(0, |at_ms| at_ms.saturating_sub(context.wall_ms)))
+        let at_ms = u64::try_from(at_ms).unwrap_or(0);
+        Ok(match self {
+            Self::ExAt | Self::PxAt if at_ms > context.wall_ms => ExpiryTime::AtMs(at_ms),
+            _ => ExpiryTime::AfterMs(at_ms.saturating_sub(context.wall_ms)),
+        })
     }
 
-    /// Like [`Self::remaining_ms`], but rejects an amount below 1.
-    pub(super) fn positive_ttl_ms(
+    /// Like [`Self::parse`], but rejects an amount below 1.
+    pub(super) fn parse_positive(
         self,
         context: &Context,
         amount: &[u8],
         command: &str,
-    ) -> Result<u64, Value> {
+    ) -> Result<ExpiryTime, Value> {
         if integer(amount)? < 1 {
             return Err(invalid(command));
         }
-        self.remaining_ms(context, amount, command)
+        self.parse(context, amount, command)
+    }
+}
+
+/// When a key or a field expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiryTime {
+    /// After a TTL, which is 0 for any time that has passed.
+    AfterMs(u64),
+    /// At a Unix time in the future.
+    AtMs(u64),
+}
+
+impl ExpiryTime {
+    /// Returns the expiry of a write.
+    pub(super) fn of_write(self) -> Expiry {
+        match self {
+            Self::AfterMs(ttl_ms) => Expiry::JitteredMs(ttl_ms),
+            Self::AtMs(at_ms) => Expiry::AtMs(at_ms),
+        }
+    }
+
+    /// Returns the command that makes an existing key expire at this time.
+    pub(super) fn command(self, key: Key, only: ExpireCondition) -> Command {
+        match self {
+            Self::AfterMs(ttl_ms) => Command::Expire(Expire { key, ttl_ms, only }),
+            Self::AtMs(at_ms) => Command::ExpireAt(ExpireAt { key, at_ms, only }),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_state::command::{Command, Condition, Delete, Expire, ExpireCondition, Persist};
+use quorate_state::command::{Command, Condition, Delete, ExpireCondition, Persist};
 use quorate_state::map::{IndexRange, ValuePart};
 
 use super::args::{
@@ -103,11 +103,8 @@ fn getex(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn expiring(context: &Context, key: Key, time: &ExpiryOption) -> Plan {
-    match time.format.positive_ttl_ms(context, &time.amount, "getex") {
-        Ok(ttl_ms) => {
-            let only = ExpireCondition::Always;
-            get_then(key.clone(), Command::Expire(Expire { key, ttl_ms, only }))
-        }
+    match time.format.parse_positive(context, &time.amount, "getex") {
+        Ok(time) => get_then(key.clone(), time.command(key, ExpireCondition::Always)),
         // Redis looks up the key before it validates the time.
         Err(error) => read_value(key, Value::Null, |_| error),
     }

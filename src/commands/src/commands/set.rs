@@ -14,7 +14,7 @@ use super::args::{
     write_one,
 };
 use super::atomic_plan::read_string_then;
-use super::expiry_time::{ExpiryFormat, ExpiryOption};
+use super::expiry_time::{ExpiryFormat, ExpiryOption, ExpiryTime};
 use super::keys::del;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Property, Spec, WRITE_FAST};
 use crate::plan::Context;
@@ -109,7 +109,9 @@ impl SetOptions {
         match &self.time {
             None if self.keep_ttl => Ok(Expiry::Keep),
             None => Ok(Expiry::Default),
-            Some(time) => time.format.positive_ttl_ms(context, &time.amount, command).map(Expiry::JitteredMs),
+            Some(time) => {
+                time.format.parse_positive(context, &time.amount, command).map(ExpiryTime::of_write)
+            }
         }
     }
 }
@@ -146,7 +148,7 @@ fn setnx(context: &Context, args: &[Bytes]) -> PlanResult {
 
 fn set_with_ttl(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &str) -> PlanResult {
     let [name, amount, bytes] = exactly(args)?;
-    let expiry = Expiry::JitteredMs(form.positive_ttl_ms(context, amount, command)?);
+    let expiry = form.parse_positive(context, amount, command)?.of_write();
     let command = write_command(key(context, name)?, value(context, bytes)?, expiry, Condition::None);
     Ok(write_one(command, set_reply))
 }

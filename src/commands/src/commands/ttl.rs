@@ -4,51 +4,77 @@ use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Persist};
 use quorate_state::map::{Entry, ValuePart};
 
-use super::args::{PlanResult, exactly, key, read_metadata};
+use super::args::{PlanResult, exactly, key, read_part, unexpected_reply};
 use super::atomic_plan::read_then;
 use super::spec::{DataCommand, KeyPositions, READ_FAST, Spec, WRITE_FAST};
 use crate::plan::Context;
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
-Spec::new("generic", "ttl", 2, READ_FAST, KeyPositions::ONE).docs("1.0.0", "O(1)", "Get a key's time to live in seconds.").planned_by(ttl),
-Spec::new("generic", "pttl", 2, READ_FAST, KeyPositions::ONE).docs("2.6.0", "O(1)", "Get a key's time to live in milliseconds.").planned_by(pttl),
-Spec::new("generic", "expiretime", 2, READ_FAST, KeyPositions::ONE).docs("7.0.0", "O(1)", "Get a key's expiry as a Unix timestamp in seconds.").differs("Computed from the remaining TTL and the wall clock of the replying node.").planned_by(expiretime),
-Spec::new("generic", "pexpiretime", 2, READ_FAST, KeyPositions::ONE).docs("7.0.0", "O(1)", "Get a key's expiry as a Unix timestamp in milliseconds.").differs("Computed from the remaining TTL and the wall clock of the replying node, so two calls may differ by a few milliseconds.").planned_by(pexpiretime),
-Spec::new("generic", "persist", 2, WRITE_FAST, KeyPositions::ONE).docs("2.2.0", "O(1)", "Remove a key's expiry.").differs("It counts as a change for WATCH even if the key has no expiry.").planned_by(persist),
+    Spec::new("generic", "ttl", 2, READ_FAST, KeyPositions::ONE)
+        .docs("1.0.0", "O(1)", "Get a key's time to live in seconds.")
+        .planned_by(ttl),
+    Spec::new("generic", "pttl", 2, READ_FAST, KeyPositions::ONE)
+        .docs("2.6.0", "O(1)", "Get a key's time to live in milliseconds.")
+        .planned_by(pttl),
+    Spec::new("generic", "expiretime", 2, READ_FAST, KeyPositions::ONE)
+        .docs("7.0.0", "O(1)", "Get a key's expiry as a Unix timestamp in seconds.")
+        .planned_by(expiretime),
+    Spec::new("generic", "pexpiretime", 2, READ_FAST, KeyPositions::ONE)
+        .docs("7.0.0", "O(1)", "Get a key's expiry as a Unix timestamp in milliseconds.")
+        .differs("May change if the key moves to another group, or if a wall clock is stepped.")
+        .planned_by(pexpiretime),
+    Spec::new("generic", "persist", 2, WRITE_FAST, KeyPositions::ONE)
+        .docs("2.2.0", "O(1)", "Remove a key's expiry.")
+        .differs("It counts as a change for WATCH even if the key has no expiry.")
+        .planned_by(persist),
 ];
 
 const ABSENT: i64 = -2;
 const NEVER: i64 = -1;
 
 fn ttl(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_ttl(context, args, |_, remaining_ms| seconds(remaining_ms))
+    plan_deadline(context, args, TimeOrigin::Now, seconds)
 }
 
 fn pttl(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_ttl(context, args, |_, remaining_ms| remaining_ms)
+    plan_deadline(context, args, TimeOrigin::Now, |ms| ms)
 }
 
 fn expiretime(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_ttl(context, args, |context, remaining_ms| seconds(context.wall_ms.saturating_add(remaining_ms)))
+    plan_deadline(context, args, TimeOrigin::UnixEpoch, seconds)
 }
 
 fn pexpiretime(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_ttl(context, args, |context, remaining_ms| context.wall_ms.saturating_add(remaining_ms))
+    plan_deadline(context, args, TimeOrigin::UnixEpoch, |ms| ms)
 }
 
-/// Plans a command whose reply is computed from a key's remaining TTL in milliseconds.
-fn plan_ttl(context: &Context, args: &[Bytes], in_unit: fn(&Context, u64) -> u64) -> PlanResult {
+/// The moment from which a reply counts the time until a deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeOrigin {
+    Now,
+    UnixEpoch,
+}
+
+/// Plans a command that returns a key's deadline. `in_unit` converts milliseconds to the unit of the reply.
+fn plan_deadline(
+    context: &Context,
+    args: &[Bytes],
+    origin: TimeOrigin,
+    in_unit: fn(u64) -> u64,
+) -> PlanResult {
     let [name] = exactly(args)?;
-    Ok(read_metadata(key(context, name)?, move |context, entry, time_ms| {
-        Value::Int(match entry.map(|entry| entry.deadline) {
-            None => ABSENT,
-            Some(None) => NEVER,
-            Some(Some(deadline)) => {
-                let time = in_unit(context, deadline.saturating_sub(time_ms));
-                i64::try_from(time).unwrap_or(i64::MAX)
+    let part = if origin == TimeOrigin::Now { ValuePart::Metadata } else { ValuePart::UnixTime };
+    Ok(read_part(key(context, name)?, part, move |_, entry, time_ms| {
+        let Some(entry) = entry else { return Value::Int(ABSENT) };
+        let Some(deadline) = entry.deadline else { return Value::Int(NEVER) };
+        let ms = match origin {
+            TimeOrigin::Now => Some(deadline.saturating_sub(time_ms)),
+            TimeOrigin::UnixEpoch => {
+                entry.unix_offset_ms().map(|offset_ms| deadline.saturating_add_signed(offset_ms))
             }
-        })
+        };
+        ms.map_or_else(unexpected_reply, |ms| Value::Int(i64::try_from(in_unit(ms)).unwrap_or(i64::MAX)))
     }))
 }
 

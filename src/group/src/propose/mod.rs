@@ -32,7 +32,6 @@ use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, SkipVersions, TaggedProposal, encode_commands,
     is_cleanup,
 };
-use quorate_util::clock::wall_ms;
 use raft_store::types::{LeaderId, TypeConfig};
 use throttle::WriteThrottle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -416,7 +415,8 @@ impl BatchWorker {
     async fn commit_alone(&self, leader: LeaderId, command: &Command) -> ProposeResult {
         let mut packer = BatchBuilder::new();
         packer.push(command);
-        let entry = packer.finish(self.leadership.applied.clock.now_ms(), wall_ms());
+        let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
+        let entry = packer.finish(time_ms, wall_ms);
         self.submit(leader, entry).await.await
     }
 
@@ -543,7 +543,8 @@ impl BatchWorker {
         if !needs_sync && self.leadership.has_stable_voters() {
             packer.defer_sync();
         }
-        (packer.finish(self.leadership.applied.clock.now_ms(), wall_ms()), waiters)
+        let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
+        (packer.finish(time_ms, wall_ms), waiters)
     }
 }
 

@@ -270,7 +270,7 @@ impl Reads {
             if matches!(found, Lookup::Hit(_)) && !matches!(read.part(), ValuePart::Preview) {
                 recorder.record(read.key().namespace(), position, map.version());
                 // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
-                if !matches!(read.part(), ValuePart::Metadata) {
+                if !matches!(read.part(), ValuePart::Metadata | ValuePart::UnixTime) {
                     stats.record_read(position, now_s);
                 }
             }

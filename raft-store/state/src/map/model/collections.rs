@@ -103,7 +103,7 @@ impl Model {
             Some(_) => return Err(Rejection::WrongType),
         };
         let mut after = before.clone();
-        let reply = c.call.at(self.time_ms).execute(&mut after, &mut ReplyBudget::default())?;
+        let reply = c.call.at(self.time_ms, self.wall_ms).execute(&mut after, &mut ReplyBudget::default())?;
         if after.is_empty() && old.is_some() {
             self.remove(&c.key);
             self.version += 1;

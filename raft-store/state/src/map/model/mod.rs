@@ -215,6 +215,10 @@ impl Model {
                 Ok(Reply::Length(self.version))
             }
             Command::Expire(c) => self.expire(c),
+            Command::ExpireAt(c) => {
+                let ttl_ms = c.at_ms.saturating_sub(self.wall_ms);
+                self.expire(&crate::command::Expire { key: c.key.clone(), ttl_ms, only: c.only })
+            }
             Command::SetRange(c) => self.set_range(c),
             Command::SetBit(c) => self.set_bit(c),
             Command::EditBitFields(c) => self.edit_bit_fields(c),
@@ -359,6 +363,7 @@ impl Model {
         let deadline = match (c.expiry, &old) {
             (Expiry::Never, _) => None,
             (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
+            (Expiry::AtMs(at_ms), _) => Some(self.after(at_ms.saturating_sub(self.wall_ms))),
             (Expiry::JitteredMs(ms), _)
                 if matches!(c.condition, Condition::None | Condition::TagsSince(_)) =>
             {

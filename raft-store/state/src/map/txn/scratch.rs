@@ -11,8 +11,8 @@ use quorate_base::limits::{
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    BitOp, Command, Condition, Content, Delete, Expiry, MoveMember, Persist, Rejection, Reply, Set, Store,
-    Touch,
+    BitOp, Command, Condition, Content, Delete, ExpireAt, ExpireCondition, Expiry, MoveMember, Persist,
+    Rejection, Reply, Set, Store, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,
@@ -113,8 +113,10 @@ pub struct DryRun {
     charged: BTreeMap<Key, Charges>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
-    /// The group time at which each of those was read.
-    omitted_read_ms: BTreeMap<Key, u64>,
+    /// The group time at which each key was read that has, or may have, a deadline of its own or of a field.
+    read_ms: BTreeMap<Key, u64>,
+    /// The Unix times that commands have given as expiries. The commit passes these on instead of TTLs.
+    unix_deadlines: BTreeSet<u64>,
     /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
     store_names: BTreeMap<usize, &'static str>,
     /// The index of the first keyspace event of each of the last two commands.
@@ -122,7 +124,7 @@ pub struct DryRun {
 }
 
 impl DryRun {
-    /// Creates an empty dry run at `time_ms`. The TTL policies apply without jitter, because results may
+    /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because results may
     /// depend on the exact TTL.
     pub fn new(time_ms: u64, ttl_policies: &TtlPolicies) -> Self {
         let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
@@ -133,7 +135,8 @@ impl DryRun {
             executed: Vec::new(),
             charged: BTreeMap::new(),
             omitted: BTreeSet::new(),
-            omitted_read_ms: BTreeMap::new(),
+            read_ms: BTreeMap::new(),
+            unix_deadlines: BTreeSet::new(),
             store_names: BTreeMap::new(),
             first_events: [0; 2],
         }
@@ -184,12 +187,22 @@ impl DryRun {
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
             convert_field_deadlines(&mut entry.content, read_ms, now_ms);
             add_read(&mut self.map.keyspace, key, entry);
+            if entry.is_omitted() || entry.deadline.or(entry.content.field_deadline()).is_some() {
+                self.read_ms.insert(key.clone(), read_ms);
+            }
             if entry.is_omitted() {
-                self.omitted_read_ms.insert(key.clone(), read_ms);
                 self.omitted.insert(key.clone());
             }
         }
         self.read.insert(key.clone(), entry);
+    }
+
+    /// Returns by how many ms the deadlines of a key were moved when it was added, if it has any and is unchanged since.
+    pub fn deadline_shift_ms(&self, key: &Key) -> Option<i64> {
+        let (read_ms, before) = (self.read_ms.get(key)?, self.read.get(key)?.as_ref()?);
+        let is_unchanged = self.entry(key, &ValuePart::Metadata)?.version == before.version
+            && (!self.is_omitted(key) || self.calls_on(key).is_empty());
+        is_unchanged.then(|| self.time_ms().wrapping_sub(*read_ms).cast_signed())
     }
 
     /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read. Commands may
@@ -209,7 +222,7 @@ impl DryRun {
 
     /// Supplies the value of an omitted key, and executes the recorded commands on it.
     pub fn fill(&mut self, key: &Key, mut full: Option<Entry>) {
-        if let (Some(full), Some(read_ms)) = (&mut full, self.omitted_read_ms.get(key)) {
+        if let (Some(full), Some(read_ms)) = (&mut full, self.read_ms.get(key)) {
             convert_field_deadlines(&mut full.content, *read_ms, self.time_ms());
         }
         if let Some(read) = self.read.get_mut(key) {
@@ -236,6 +249,7 @@ impl DryRun {
             self.executed.push(command.clone());
             return Reply::Done;
         }
+        self.unix_deadlines.extend(command.nested().chain([command]).filter_map(unix_deadline));
         self.map.budget = ReplyBudget::without_work_limit();
         self.first_events = [self.first_events[1], self.map.events.recorded().len()];
         let version_before = self.map.version();
@@ -478,8 +492,17 @@ impl DryRun {
         }
         let Entry { value, mut content, deadline, .. } = self.map.keyspace.stored(at)?;
         content.shift_field_deadlines(-self.time_ms().cast_signed());
-        let expiry = Expiry::AfterMs(deadline?.saturating_sub(self.time_ms()));
+        let expiry = self.expiry_of(deadline?);
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
+    }
+
+    /// Returns the expiry that gives a key this deadline in its group.
+    fn expiry_of(&self, deadline: u64) -> Expiry {
+        if self.unix_deadlines.contains(&deadline) {
+            Expiry::AtMs(deadline)
+        } else {
+            Expiry::AfterMs(deadline.saturating_sub(self.time_ms()))
+        }
     }
 
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {
@@ -491,7 +514,6 @@ impl DryRun {
         let Some(Entry { value, mut content, deadline, .. }) = after else {
             return Some(Command::Delete(Delete { key, condition }));
         };
-        let left_ms = deadline.map(|deadline| deadline.saturating_sub(self.time_ms()));
         // An unchanged deadline must not shift by the delay until the command is applied. Otherwise a counter
         // that is updated constantly would never expire.
         let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
@@ -504,11 +526,13 @@ impl DryRun {
         };
         let is_same = !has_same_deadline && before.is_some_and(is_value);
         content.shift_field_deadlines(-self.time_ms().cast_signed());
-        Some(match left_ms {
-            Some(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
-            None if is_same => Command::Persist(Persist { key, condition }),
-            left_ms => {
-                let moved = left_ms.map_or(Expiry::Never, Expiry::AfterMs);
+        Some(match deadline.map_or(Expiry::Never, |deadline| self.expiry_of(deadline)) {
+            Expiry::AfterMs(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
+            Expiry::AtMs(at_ms) if is_same => {
+                Command::ExpireAt(ExpireAt { key, at_ms, only: ExpireCondition::Always })
+            }
+            Expiry::Never if is_same => Command::Persist(Persist { key, condition }),
+            moved => {
                 let expiry = if has_same_deadline { Expiry::Keep } else { moved };
                 Command::Set(Set { key, value, content, expiry, condition })
             }
@@ -526,6 +550,17 @@ fn create_and_delete(key: &Key) -> [Command; 2] {
     ]
 }
 
+/// Returns the Unix time at which a command makes its key expire, if it has one.
+fn unix_deadline(command: &Command) -> Option<u64> {
+    let expiry = match command {
+        Command::ExpireAt(expire) => return Some(expire.at_ms),
+        Command::Set(set) => set.expiry,
+        Command::CompareAndSet(compare) => compare.set.expiry,
+        _ => return None,
+    };
+    if let Expiry::AtMs(at_ms) = expiry { Some(at_ms) } else { None }
+}
+
 /// Returns whether a command depends on state that a dry run lacks: the group's version counter, its invalidations or its
 /// stored replies.
 fn needs_group_state(command: &Command) -> bool {
@@ -538,6 +573,7 @@ fn is_replayable(command: &Command) -> bool {
         command,
         Command::OnCollection(_)
             | Command::Expire(_)
+            | Command::ExpireAt(_)
             | Command::Touch(_)
             | Command::Persist(_)
             | Command::Delete(_)
@@ -565,7 +601,7 @@ fn moves_field_deadlines(result: &Command) -> bool {
 
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
-    map.keyspace.advance(time_ms, 0);
+    map.keyspace.advance(time_ms, time_ms);
     map.keyspace.set_ttl_policies(ttl_policies);
     map
 }

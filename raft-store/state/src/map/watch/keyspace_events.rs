@@ -182,6 +182,7 @@ impl KeyEvents {
             Command::IncrFloat(incr) => self.emit(&incr.key, EventClass::String, "incrbyfloat"),
             Command::Delete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Expire(expire) => self.emit_or_del(&expire.key, "expire", keys),
+            Command::ExpireAt(expire) => self.emit_or_del(&expire.key, "expire", keys),
             Command::Touch(touch) => self.emit_or_del(&touch.key, "expire", keys),
             Command::Persist(persist) => self.emit(&persist.key, generic, "persist"),
             // Only `MOVE` renames a key into another namespace.
@@ -214,7 +215,7 @@ impl KeyEvents {
 
     fn emit_set(&mut self, set: &Set) {
         self.emit_write(&set.key, &set.content);
-        if matches!(set.expiry, Expiry::AfterMs(_) | Expiry::JitteredMs(_)) {
+        if matches!(set.expiry, Expiry::AfterMs(_) | Expiry::JitteredMs(_) | Expiry::AtMs(_)) {
             self.emit(&set.key, EventClass::Generic, "expire");
         }
     }

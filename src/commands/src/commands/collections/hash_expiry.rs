@@ -1,6 +1,6 @@
 //! Hash field expiry: the `HEXPIRE` and `HTTL` families, `HPERSIST`, `HGETEX`, `HSETEX` and `HGETDEL`.
 //!
-//! The options are parsed here, because a timestamp must be converted to a TTL before it reaches the store.
+//! The options are parsed here, because the range of an expiry time depends on the wall clock.
 
 use bytes::Bytes;
 use quorate_base::integer::parse_integer;
@@ -11,8 +11,9 @@ use quorate_state::map::ValuePart;
 use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{PlanResult, at_least, integer, is_keyword, key, read_metadata, unexpected_reply};
-use super::super::expiry_time::ExpiryFormat;
+use super::super::expiry_time::{ExpiryFormat, ExpiryTime};
 use super::super::spec::DataCommand;
+use super::super::ttl::TimeOrigin;
 use super::row::Cost::Fast;
 use super::row::Output::{Stable, Varying};
 use super::row::{ACCESS, DELETE, Row, UPDATE};
@@ -21,8 +22,6 @@ use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
 
 const EACH_FIELD: &str = "O(log N) for each field";
-const CONVERTED: &str =
-    "A timestamp is converted to a TTL once, using the wall clock of the node that receives the command.";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Row::new("hash", "hexpire", -6, Fast, &[UPDATE], Stable)
@@ -35,41 +34,28 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Row::new("hash", "hexpireat", -6, Fast, &[UPDATE], Stable)
         .stored_as("hexpire")
         .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in seconds.")
-        .differs(CONVERTED)
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::ExAt, "hexpireat")),
     Row::new("hash", "hpexpireat", -6, Fast, &[UPDATE], Stable)
         .stored_as("hexpire")
         .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in milliseconds.")
-        .differs(CONVERTED)
         .planned_by(|context, args| hexpire(context, args, ExpiryFormat::PxAt, "hpexpireat")),
     Row::new("hash", "httl", -5, Fast, &[ACCESS], Varying)
         .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in seconds.")
-        .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms.div_ceil(1000))),
+        .planned_by(|context, args| httl(context, args, TimeOrigin::Now, seconds)),
     Row::new("hash", "hpttl", -5, Fast, &[ACCESS], Varying)
         .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in milliseconds.")
-        .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms)),
+        .planned_by(|context, args| httl(context, args, TimeOrigin::Now, |ms| ms)),
     Row::new("hash", "hexpiretime", -5, Fast, &[ACCESS], Stable)
         .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in seconds.")
-        .differs(
-            "Computed from the remaining TTL and the wall clock of the replying node. It is rounded up, \
-             except in the first 100 ms of a second.",
-        )
-        .planned_by(|context, args| {
-            httl(context, args, |wall_ms, ttl_ms| {
-                (wall_ms + ttl_ms).saturating_sub(CONVERSION_ERROR_MS).div_ceil(1000)
-            })
-        }),
+        .planned_by(|context, args| httl(context, args, TimeOrigin::UnixEpoch, seconds)),
     Row::new("hash", "hpexpiretime", -5, Fast, &[ACCESS], Stable)
         .stored_as("hdeadlines")
         .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in milliseconds.")
-        .differs(
-            "Computed from the remaining TTL and the wall clock of the replying node, so two calls may \
-             differ by a few milliseconds.",
-        )
-        .planned_by(|context, args| httl(context, args, |wall_ms, ttl_ms| wall_ms + ttl_ms)),
+        .differs("May change if the key moves to another group, or if a wall clock is stepped.")
+        .planned_by(|context, args| httl(context, args, TimeOrigin::UnixEpoch, |ms| ms)),
     Row::new("hash", "hpersist", -5, Fast, &[UPDATE], Stable)
         .docs("7.4.0", EACH_FIELD, "Remove the expiry of hash fields.")
         .planned_by(|context, args| on_fields(context, args, "hpersist")),
@@ -78,24 +64,23 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| on_fields(context, args, "hgetdel")),
     Row::new("hash", "hgetex", -5, Fast, &[ACCESS, UPDATE], Stable)
         .docs("8.0.0", EACH_FIELD, "Get hash fields, and optionally set their expiry.")
-        .differs(CONVERTED)
         .planned_by(hgetex),
     Row::new("hash", "hsetex", -6, Fast, &[UPDATE], Stable)
         .docs("8.0.0", EACH_FIELD, "Set hash fields, and optionally their expiry.")
-        .differs(CONVERTED)
         .planned_by(hsetex),
 ];
 
 /// The latest expiry that Redis accepts for a field, in Unix milliseconds.
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
-/// How much later a timestamp may become on its way to a TTL and back. Without this allowance, `HEXPIRETIME` would round
-/// the timestamp of an `HEXPIREAT` up to the next second.
-const CONVERSION_ERROR_MS: u64 = 100;
+/// Converts milliseconds to seconds, rounded up as in Redis.
+fn seconds(ms: u64) -> u64 {
+    ms.div_ceil(1000)
+}
 
 fn hexpire(context: &Context, args: &[Bytes], format: ExpiryFormat, command: &str) -> PlanResult {
     let ([name, amount], options) = at_least(args)?;
-    let arguments = parse_ttl(context, format, amount, command).and_then(|ttl| {
+    let arguments = parse_expiry(context, format, amount, command).and_then(|ttl| {
         let (condition, fields) = parse_hexpire_options(options)?;
         Ok([&[ttl, condition.into()][..], fields].concat())
     });
@@ -186,7 +171,7 @@ impl<'a> Options<'a> {
                 )));
             } else if let Some(format) = format {
                 let (amount, after) = rest.split_first().ok_or_else(|| Value::err("missing expire time"))?;
-                parsed.expiry = Some(parse_ttl(context, format, amount, command)?);
+                parsed.expiry = Some(parse_expiry(context, format, amount, command)?);
                 options = after;
             } else {
                 parsed.expiry = Some(meaning.into());
@@ -202,23 +187,28 @@ fn on_fields(context: &Context, args: &[Bytes], command: &str) -> PlanResult {
     plan_parsed(command, context, name, parse_fields(rest))
 }
 
-/// Plans a read of deadlines. `in_unit` computes a field's reply from the wall clock and its TTL, both in ms.
-fn httl(context: &Context, args: &[Bytes], in_unit: fn(u64, u64) -> u64) -> PlanResult {
+/// Plans a read of deadlines. `in_unit` converts milliseconds to the unit of the reply.
+fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) -> u64) -> PlanResult {
     let ([name], rest) = at_least(args)?;
     let call = match parse_fields(rest) {
         Ok(fields) => call("hdeadlines", fields)?,
         Err(error) => return plan_error(context, name, error),
     };
-    let part = ValuePart::Call(call.clone());
-    let builder = ReadReplyBuilder::new(move |context, found| {
-        let Some(found) = found.first_mut() else { return unexpected_reply() };
-        let time_ms = found.time_ms;
+    let key = key(context, name)?;
+    let mut reads = Few::from([(key.clone(), ValuePart::Call(call.clone()))]);
+    if origin == TimeOrigin::UnixEpoch {
+        reads.push((key, ValuePart::UnixTime));
+    }
+    let builder = ReadReplyBuilder::new(move |_, found| {
+        let Some((found, others)) = found.split_first_mut() else { return unexpected_reply() };
+        let unix_offset_ms = others.first().and_then(|found| found.entry.as_ref()?.unix_offset_ms());
+        let offset_ms = unix_offset_ms.unwrap_or(-found.time_ms.cast_signed());
         let reply = match found.entry.take() {
             Some(entry) => entry.call_reply(&call).ok(),
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
         };
         let convert = |deadline: i64| match u64::try_from(deadline) {
-            Ok(deadline) => Value::Int(in_unit(context.wall_ms, deadline.saturating_sub(time_ms)) as i64),
+            Ok(deadline) => Value::Int(in_unit(deadline.saturating_add_signed(offset_ms)) as i64),
             Err(_) => Value::Int(deadline),
         };
         match reply {
@@ -227,7 +217,7 @@ fn httl(context: &Context, args: &[Bytes], in_unit: fn(u64, u64) -> u64) -> Plan
             None => unexpected_reply(),
         }
     });
-    Ok(Plan::Read { reads: Few::from([(key(context, name)?, part)]), builder })
+    Ok(Plan::Read { reads, builder })
 }
 
 fn plan_parsed(
@@ -251,16 +241,24 @@ fn plan_error(context: &Context, name: &Bytes, error: Value) -> PlanResult {
     }))
 }
 
-/// Returns the TTL in ms as an argument for the store. It is 0 if the time has passed.
-fn parse_ttl(context: &Context, format: ExpiryFormat, amount: &[u8], command: &str) -> Result<Bytes, Value> {
+/// Returns an expiry time as an argument for the store.
+fn parse_expiry(
+    context: &Context,
+    format: ExpiryFormat,
+    amount: &[u8],
+    command: &str,
+) -> Result<Bytes, Value> {
     if integer(amount)? < 0 {
         return Err(Value::err("invalid expire time, must be >= 0"));
     }
-    let ttl_ms = format.remaining_ms(context, amount, command)?;
-    if context.wall_ms.saturating_add(ttl_ms) > EXPIRY_MS_MAX {
+    let (at_ms, argument) = match format.parse(context, amount, command)? {
+        ExpiryTime::AfterMs(ttl_ms) => (context.wall_ms.saturating_add(ttl_ms), ttl_ms.to_string()),
+        ExpiryTime::AtMs(at_ms) => (at_ms, format!("@{at_ms}")),
+    };
+    if at_ms > EXPIRY_MS_MAX {
         return Err(Value::err(format_args!("invalid expire time in '{command}' command")));
     }
-    Ok(ttl_ms.to_string().into())
+    Ok(argument.into())
 }
 
 /// Parses `FIELDS numfields field …`, which nothing may follow.

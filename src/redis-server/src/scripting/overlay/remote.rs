@@ -22,9 +22,14 @@ use crate::limits::SCRIPT_REMOTE_CALLS_MAX;
 impl Overlay {
     /// Reads a part of a loaded key.
     pub(super) fn read_part(&mut self, key: &Key, part: &ValuePart) -> Result<Option<Entry>, Value> {
+        if *part == ValuePart::UnixTime
+            && let Some(shift_ms) = self.scratch.deadline_shift_ms(key)
+        {
+            return self.read_unix_time(key, shift_ms);
+        }
         if self.scratch.is_omitted(key) {
             match part {
-                ValuePart::Metadata | ValuePart::UpTo(0) => {}
+                ValuePart::Metadata | ValuePart::UnixTime | ValuePart::UpTo(0) => {}
                 ValuePart::Call(call) => {
                     if let Some(entry) = self.need(key, Some(call))? {
                         return Ok(Some(entry));
@@ -36,6 +41,16 @@ impl Overlay {
         Ok(self.scratch.entry(key, part))
     }
 
+    /// Reads the [`ValuePart::UnixTime`] of a key whose deadlines were moved by `shift_ms` when it was loaded. That kept its
+    /// TTLs, so only its group knows the exact Unix times.
+    fn read_unix_time(&mut self, key: &Key, shift_ms: i64) -> Result<Option<Entry>, Value> {
+        let stored = self.runtime.clone().block_on(self.read_current(key, ValuePart::UnixTime));
+        let stored = stored.map_err(|failed| self.fail(failed))?;
+        let offset_ms =
+            stored.and_then(|entry| entry.unix_offset_ms()).map_or(0, |offset_ms| offset_ms - shift_ms);
+        Ok(self.scratch.entry(key, &ValuePart::Metadata).map(|entry| entry.with_unix_offset(offset_ms)))
+    }
+
     /// Executes a command on an omitted collection. Returns `None` if the command can now run on the copies.
     pub(super) fn apply_remotely(&mut self, command: &Command) -> Result<Option<Reply>, Value> {
         for key in command.keys() {
@@ -43,7 +58,11 @@ impl Overlay {
                 continue;
             }
             match command {
-                Command::Delete(_) | Command::Expire(_) | Command::Persist(_) | Command::Touch(_) => {}
+                Command::Delete(_)
+                | Command::Expire(_)
+                | Command::ExpireAt(_)
+                | Command::Persist(_)
+                | Command::Touch(_) => {}
                 Command::OnCollection(on) => {
                     if let Some(entry) = self.need(key, Some(&on.call))? {
                         self.scratch.run(command);
