@@ -121,7 +121,7 @@ impl Server {
         match keyspace {
             KeyspaceOp::Scan(plan) => scan_reply(plan.pattern.as_ref(), keys, plan.cursor),
             KeyspaceOp::Keys(pattern) => Value::Array(matching(Some(&pattern), keys).collect()),
-            KeyspaceOp::Accesses(..) => Value::Null,
+            KeyspaceOp::Accesses(..) | KeyspaceOp::MemoryStats => Value::Null,
             KeyspaceOp::Size => Value::count(keys.count()),
             KeyspaceOp::Random => random_key_reply(keys.into_iter().next().as_ref()),
             KeyspaceOp::Flush | KeyspaceOp::FlushAll => {

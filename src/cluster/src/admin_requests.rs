@@ -98,6 +98,13 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         digest: bool,
     },
+    /// Returns an index, and how many followers have its entry in a group that the node leads. Without an `index`, it is one
+    /// that covers all acknowledged writes. The response waits a while for the number to be `at_least`.
+    Followers {
+        group: GroupId,
+        index: Option<u64>,
+        at_least: usize,
+    },
     /// Starts a membership change of a group that the node leads, and returns the `Operation`.
     Change {
         group: GroupId,

@@ -233,6 +233,9 @@ impl ControlPlane {
             AdminRequest::LedGroup { group, digest } => {
                 json_response(&self.status.leader_view(group, digest)?)
             }
+            AdminRequest::Followers { group, index, at_least } => json_response(
+                &crate::followers::count_at_leader(&self.storage, group, index, at_least).await?,
+            ),
             AdminRequest::Change { group, change, reason } => {
                 json_response(&self.membership.change_group_local(group, change, reason).await?)
             }

@@ -135,6 +135,12 @@ pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an operation is checked while a client waits for it.
 pub const OPERATION_POLL: Duration = Duration::from_millis(50);
 
+/// How long a leader waits for another follower to get an entry, before it reports the count for `WAIT` again.
+pub const FOLLOWERS_WAIT: Duration = Duration::from_secs(1);
+
+/// The pause before a leader that did not report its followers is queried again.
+pub const FOLLOWERS_RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// How often a node checks whether the Sentinel master must be replaced, if no event prompts it earlier.
 pub const SENTINEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -38,8 +38,13 @@ pub struct SentinelView {
     pub epoch: u64,
     /// The number of nodes that a change of the master needs: a majority of the meta group's voters.
     pub quorum: usize,
+    /// How many of those voters this node considers to be up, including itself.
+    pub usable: usize,
     /// The other nodes that have a standalone RESP port.
     pub others: Vec<SentinelNode>,
+    /// The nodes for clients that want a replica: all but the master. The master is among them if no other is up, because
+    /// such clients do not fall back to it.
+    pub replicas: Vec<SentinelNode>,
 }
 
 /// A node with a standalone RESP port.
@@ -97,10 +102,25 @@ impl Sentinel {
         let mut master = describe(metadata.sentinel_master?)?;
         master.is_down |= !self.has_majority();
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
+        let voters = self.storage.replicas.get(META_GROUP)?.status().voters();
+        let eligible = metadata.nodes.keys().copied().filter(|&node| metadata.may_be_sentinel_master(node));
+        let mut replicas: Vec<SentinelNode> =
+            eligible.filter(|&node| node != master.id).filter_map(describe).collect();
+        // Without a majority, this node knows nothing about the others, and it cannot serve linearizable reads itself.
+        if !self.has_majority() {
+            for replica in &mut replicas {
+                replica.is_down = true;
+            }
+        }
+        if replicas.iter().all(|replica| replica.is_down) {
+            replicas.push(master.clone());
+        }
         Some(SentinelView {
             master,
+            replicas,
+            usable: voters.iter().filter(|&&node| !self.is_down(node)).count(),
             epoch: metadata.sentinel_epoch,
-            quorum: self.storage.replicas.get(META_GROUP)?.status().voters().len() / 2 + 1,
+            quorum: voters.len() / 2 + 1,
             others: others.filter_map(describe).collect(),
         })
     }

@@ -212,7 +212,7 @@ impl WriteReplyBuilder {
     }
 }
 
-/// An operation on all keys of the namespace that are visible to the connection, or on their access statistics.
+/// An operation on all keys of the namespace that are visible to the connection, or on their statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyspaceOp {
     /// `SCAN`: one page of keys.
@@ -229,6 +229,8 @@ pub enum KeyspaceOp {
     FlushAll,
     /// `OBJECT FREQ` and `OBJECT IDLETIME`: a statistic of one key, or null if the key does not exist.
     Accesses(Key, AccessStatistic),
+    /// `MEMORY STATS`: the memory that the keys and everything else take on this node.
+    MemoryStats,
 }
 
 /// A statistic of the accesses to a key.

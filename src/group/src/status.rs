@@ -86,6 +86,21 @@ impl Status {
         }
     }
 
+    /// Returns how many followers have the entry at `index`, as soon as that is `at_least` or `timeout` has passed. Returns
+    /// `None` if this replica does not lead.
+    pub async fn await_followers(&self, index: u64, at_least: usize, timeout: Duration) -> Option<usize> {
+        let count = |metrics: &GroupMetrics| {
+            let replication =
+                metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
+            let followers = replication.iter().filter(|(node, _)| **node != self.node);
+            Some(followers.filter(|(_, matched)| matched.is_some_and(|id| id.index >= index)).count())
+        };
+        let is_settled = |metrics: &GroupMetrics| count(metrics).is_none_or(|count| count >= at_least);
+        // Whatever ends the wait, the latest count is the result.
+        let _ = self.leadership.raft.wait(Some(timeout)).metrics(is_settled, "followers have an entry").await;
+        self.leadership.with_metrics(count)
+    }
+
     fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
         let leader = led_by(metrics)?;
         let silent = if leader == self.node {

@@ -48,6 +48,18 @@ async fn shutdown_finishes_in_flight_requests_and_closes_idle_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shutdown_command_stops_the_process_without_a_reply() {
+    let mut process = Process::start();
+    process.ready().await;
+    let mut redis = Redis::connect(process.resp).await;
+    redis.send(&[request("SET a 1"), request("SHUTDOWN SAVE NOW"), request("SET a 2")].concat()).await;
+    assert_eq!(redis.read_reply().await, "+OK");
+    assert_eq!(redis.try_read_reply().await, None);
+    assert_eq!(process.exited().await.code(), Some(0));
+    process.wait_for_log("stopped").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_finishes_a_received_pipeline() {
     const COMMANDS: usize = 20_000;
     // A single node has no other node to send its clients to, so it skips the delay.

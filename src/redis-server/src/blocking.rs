@@ -6,6 +6,8 @@
 //!
 //! Clients that pop from the same keys with the same command are interchangeable, so only the longest-waiting ones are
 //! *active*: they wait at the leader, and retry after a leader change. The others queue until an active one finishes.
+//!
+//! `WAIT` and `SHUTDOWN` block in the same way, but on [something else](Awaited) than keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_cluster::ClusterNode;
+use quorate_cluster::{ClusterNode, FollowerCount};
 use quorate_commands::commands::collections::block_timeout;
 use quorate_commands::commands::spec::{KeyPositions, Spec};
 use quorate_commands::errors;
@@ -89,9 +91,21 @@ fn queue_of(spec: &Spec, frame: &Frame, keys: &[Key]) -> Option<QueueId> {
     Some((spec.name, group, keys.to_vec()))
 }
 
-/// A command that is blocked on keys.
+/// What a blocked command waits for.
+#[derive(Debug)]
+pub(crate) enum Awaited {
+    /// An element in one of its keys.
+    Elements,
+    /// That the count of followers reaches a number.
+    Followers(FollowerCount, usize),
+    /// The end of the node's shutdown, which closes the connection.
+    Shutdown,
+}
+
+/// A command that is blocked.
 #[derive(Debug)]
 pub(crate) struct BlockedCommand {
+    awaited: Awaited,
     pub(crate) frame: Frame,
     keys: Vec<Key>,
     /// The queue that the command joins when it first waits.
@@ -135,6 +149,7 @@ pub(crate) fn after_attempt(
         let deadline = if time.is_zero() { None } else { attempted_at.checked_add(time) };
         let queue = queue_of(spec, &frame, &keys);
         BlockedCommand {
+            awaited: Awaited::Elements,
             frame,
             keys,
             queue,
@@ -160,12 +175,46 @@ fn stays_blocked_on_wrong_type(spec: &Spec) -> bool {
 }
 
 impl BlockedCommand {
+    pub(crate) fn without_keys(awaited: Awaited, deadline: Option<Instant>) -> Self {
+        let now = Instant::now();
+        Self {
+            awaited,
+            frame: Frame::default(),
+            keys: Vec::new(),
+            queue: None,
+            ticket: None,
+            is_consumer: false,
+            blocked_at: now,
+            attempted_at: now,
+            deadline,
+            final_reply: None,
+        }
+    }
+
+    /// Returns the reply to a `WAIT` that is no longer blocked: the count, or the error of `CLIENT UNBLOCK`.
+    pub(crate) fn reply_to_wait(self) -> Value {
+        match (self.final_reply, self.awaited) {
+            (Some(error @ Value::Error(_)), _) => error,
+            (_, Awaited::Followers(count, _)) => Value::count(count.get()),
+            (_, Awaited::Elements | Awaited::Shutdown) => {
+                Value::err("internal error: another command is blocked")
+            }
+        }
+    }
+
     pub(crate) async fn wait(&mut self, node: &ClusterNode, queues: &Arc<BlockedQueues>) {
         if let Some(id) = self.queue.take() {
             self.ticket = Some(Box::new(queues.join(id)));
         }
         let deadline = self.deadline;
         let woken = async {
+            match &mut self.awaited {
+                Awaited::Elements => {}
+                Awaited::Followers(count, wanted) => {
+                    return Box::pin(node.await_followers(count, *wanted)).await;
+                }
+                Awaited::Shutdown => return std::future::pending().await,
+            }
             // The leader reports the deletion of a stream only to active consumers, so one that has queued must look
             // for itself.
             if let Some(ticket) = &mut self.ticket

@@ -1,5 +1,5 @@
 //! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and reports the
-//! access statistics of `OBJECT`.
+//! statistics of `OBJECT` and `MEMORY STATS`.
 //!
 //! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
 //! node leads, because Redis Cluster clients query every node.
@@ -16,7 +16,7 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Read, ReadOk, Scan, Scope};
+use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
@@ -44,10 +44,36 @@ pub(crate) async fn run(
             node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
         }
         KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
+        KeyspaceOp::MemoryStats => Ok(memory_stats(node)),
         KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
         KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
     };
     reply.unwrap_or_else(Value::from)
+}
+
+/// Returns the reply to `MEMORY STATS`. The numbers are those of `INFO memory`.
+pub(crate) fn memory_stats(node: &ClusterNode) -> Value {
+    let storage = node.storage();
+    let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, .. } = storage.memory_usage();
+    let keys = storage.stored_keys();
+    let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let mut fields = vec![
+        ("peak.allocated", Value::count(peak_bytes)),
+        ("total.allocated", Value::count(used_bytes)),
+        ("replication.backlog", Value::count(storage.log_memory_bytes())),
+        ("clients.normal", Value::count(node.client_memory().used())),
+        ("overhead.total", Value::count(used_bytes - map_bytes)),
+        ("keys.count", Value::count(keys)),
+        ("keys.bytes-per-key", Value::count(used_bytes.checked_div(keys).unwrap_or(0))),
+        ("dataset.bytes", Value::count(map_bytes)),
+        ("dataset.percentage", Value::Double(100.0 * ratio(map_bytes, used_bytes))),
+        ("peak.percentage", Value::Double(100.0 * ratio(used_bytes, peak_bytes))),
+    ];
+    if let Some(resident) = resident_bytes {
+        fields.push(("fragmentation", Value::Double(ratio(resident, used_bytes))));
+        fields.push(("fragmentation.bytes", Value::Int(resident.cast_signed() - used_bytes.cast_signed())));
+    }
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
 }
 
 pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {

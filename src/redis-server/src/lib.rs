@@ -51,6 +51,7 @@ use std::sync::{Arc, Weak};
 use blocking::BlockedQueues;
 use client_registry::Clients;
 use metrics::RespMetrics;
+use metrics::latency_spikes::LatencySpikes;
 use pubsub::Broker;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
@@ -77,6 +78,7 @@ struct RespShared {
     starting: Starting,
     config: Config,
     metrics: RespMetrics,
+    latency_spikes: LatencySpikes,
     standalone: Clients,
     cluster: Clients,
     routes: TopologyCache,
@@ -102,6 +104,7 @@ impl Resp {
         let memory = starting.client_memory().clone();
         let shared = Arc::new_cyclic(|this| RespShared {
             this: this.clone(),
+            latency_spikes: LatencySpikes::new(config.slow_log),
             starting,
             config,
             metrics: RespMetrics::default(),

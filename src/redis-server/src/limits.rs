@@ -180,3 +180,15 @@ pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
 pub const PATTERN_STEPS_MAX: usize = 32 << 20;
 /// A run checks its time slice whenever it has built this many bytes of replies.
 pub(crate) const RESP_YIELD_CHECK_BYTES: usize = 8 << 10;
+
+/// How often `SHUTDOWN SAVE` checks whether an earlier save has ended.
+pub const SAVE_POLL: Duration = Duration::from_millis(20);
+
+/// The number of latency spikes that `LATENCY HISTORY` keeps, as in Redis.
+pub const LATENCY_SPIKES_MAX: usize = 160;
+
+/// The number of buckets of `LATENCY HISTOGRAM`. Their bounds double from 1 µs to over two minutes.
+pub const LATENCY_BUCKETS: usize = 28;
+
+/// The height of `LATENCY GRAPH`, in lines.
+pub const LATENCY_GRAPH_LINES: u64 = 4;

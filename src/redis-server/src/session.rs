@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_auth::Caller;
+use quorate_base::GroupId;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_commands::commands::spec::Property;
 use quorate_commands::errors;
@@ -160,6 +161,8 @@ pub(crate) struct Session {
     pub(crate) uses_wait: bool,
     /// The namespaces that the connection may have written to, for `WAITAOF`.
     pub(crate) write_scope: WriteScope,
+    /// The groups that the connection may have written to, for `WAIT`.
+    pub(crate) written_groups: GroupFilter,
     /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
     /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other commands.
     pub(crate) run_commands_max: usize,
@@ -210,6 +213,7 @@ impl Session {
             has_async_write: false,
             uses_wait: false,
             write_scope: WriteScope::None,
+            written_groups: GroupFilter::default(),
             value_bytes_max: config.value_max,
             consistency_default: config.resp_consistency,
         }
@@ -408,6 +412,22 @@ impl Session {
         self.consistency = self.consistency_default;
         self.readonly = false;
         *self.client.name.lock() = Bytes::new();
+    }
+}
+
+/// A set of groups in one word, so that adding one costs a write next to nothing. It may contain more than were added.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct GroupFilter(u64);
+
+impl GroupFilter {
+    pub(crate) const ALL: Self = Self(u64::MAX);
+
+    pub(crate) fn insert(&mut self, group: GroupId) {
+        self.0 |= 1 << (group % u64::BITS);
+    }
+
+    pub(crate) fn may_contain(self, group: GroupId) -> bool {
+        self.0 & 1 << (group % u64::BITS) != 0
     }
 }
 

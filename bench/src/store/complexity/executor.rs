@@ -120,7 +120,7 @@ impl Executor {
             KeyspaceOp::Keys(_) => self.scan(usize::MAX),
             KeyspaceOp::Random => self.scan(1),
             // The statistics are not in the map.
-            KeyspaceOp::Accesses(..) => 0,
+            KeyspaceOp::Accesses(..) | KeyspaceOp::MemoryStats => 0,
             KeyspaceOp::Size => self.map.key_count() as usize,
             KeyspaceOp::Flush | KeyspaceOp::FlushAll => {
                 let namespace = (*operation == KeyspaceOp::Flush).then_some(0);

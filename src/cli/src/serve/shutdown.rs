@@ -1,4 +1,4 @@
-//! Graceful shutdown with a timeout. The node first fails `/readyz`, transfers its roles to other nodes, and keeps
+//! Graceful shutdown with a timeout, after a signal or Redis's `SHUTDOWN`. The node first fails `/readyz`, transfers its roles to other nodes, and keeps
 //! serving for `--shutdown-delay`. Then in-flight client requests finish, and the node closes the log.
 //!
 //! Shutdown ends within `--drain-timeout` after the delay, and reports any step that it did not complete.
@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail};
 use quorate_cli_base::error::Exit;
 use quorate_cli_base::signals::Signals;
 use quorate_cluster::ClusterNode;
+use quorate_node::storage::StopRequest;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -48,9 +49,17 @@ pub(super) async fn serve_until_stopped(
     budget: ShutdownBudget,
 ) -> anyhow::Result<()> {
     let mut has_resp_failed = false;
+    let mut delay = budget.delay;
     let served = tokio::select! {
         () = signals.next() => {
             info!(within_ms = budget.total.as_millis() as u64, "stopping; a second signal ends the process at once");
+            None
+        }
+        request = node.storage().stop_requested() => {
+            info!(within_ms = budget.total.as_millis() as u64, "stopping: a client has sent SHUTDOWN");
+            if request == StopRequest::WithoutDelay {
+                delay = Duration::ZERO;
+            }
             None
         }
         _ = node.storage().failed() => {
@@ -67,7 +76,7 @@ pub(super) async fn serve_until_stopped(
     tokio::spawn(exit_on_second_signal(signals));
     // A node that has failed cannot serve, so its clients should leave at once.
     if node.storage().failure().is_none() && served.is_none() && !has_resp_failed {
-        redirect_clients(node, budget.delay).await;
+        redirect_clients(node, delay).await;
     }
     let deadline = Instant::now() + budget.total;
     let ClientListeners { http, stop_http, resp } = clients;

@@ -41,18 +41,8 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     },
     UnsupportedFamily {
         name: "Persistence",
-        commands: &["bgrewriteaof", "bgsave", "lastsave", "save"],
-        reason: "Every write is on the disks of a majority before it is acknowledged, and snapshots are \
-             taken automatically.",
+        commands: &["bgrewriteaof"],
+        reason: "The log is purged after each snapshot. Use `BGSAVE` to take one.",
     },
-    UnsupportedFamily {
-        name: "Modules",
-        commands: &["module"],
-        reason: "Nodes do not load native extensions.",
-    },
-    UnsupportedFamily {
-        name: "Operations",
-        commands: &["latency", "lolwut", "shutdown"],
-        reason: "Use `GET /metrics`, `quorate status` and the service manager instead.",
-    },
+    UnsupportedFamily { name: "Art", commands: &["lolwut"], reason: "Use `INFO server` to get the version." },
 ];

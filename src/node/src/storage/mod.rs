@@ -5,6 +5,7 @@ mod frozen_views;
 pub mod identity;
 mod memory_charge;
 mod replica_registry;
+mod saves;
 pub mod snapshot_policy;
 pub(crate) mod snapshot_repair;
 mod snapshot_scheduler;
@@ -26,6 +27,8 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
+use saves::Saves;
+pub use saves::{SaveError, SaveStatus};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
@@ -52,6 +55,15 @@ pub struct MemoryUsage {
     pub system_bytes: Option<u64>,
 }
 
+/// How a client has told the node to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopRequest {
+    /// As after a signal.
+    Graceful,
+    /// The same, but without the shutdown delay.
+    WithoutDelay,
+}
+
 /// This node's storage.
 pub struct Storage {
     /// The id of this node.
@@ -71,6 +83,7 @@ pub struct Storage {
     pub disk: DiskMonitor,
     /// The schedule and the statistics of snapshots.
     pub snapshots: Snapshots,
+    saves: Mutex<Saves>,
     /// The views that clients, backups and migrations are reading.
     pub views: FrozenViews,
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
@@ -92,6 +105,7 @@ pub struct Storage {
     /// The nodes that this node waits for while it has no cluster, as of its last round of probes.
     pub bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
+    stop_request: watch::Sender<Option<StopRequest>>,
 }
 
 impl Storage {
@@ -107,6 +121,7 @@ impl Storage {
             identity: Mutex::new(identity),
             disk,
             snapshots: Snapshots::default(),
+            saves: Mutex::new(Saves::new()),
             views: FrozenViews::default(),
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
@@ -120,6 +135,7 @@ impl Storage {
             failure: watch::Sender::new(None),
             bootstrap_wait: Mutex::default(),
             draining: AtomicBool::new(false),
+            stop_request: watch::Sender::new(None),
         }
     }
 
@@ -263,14 +279,25 @@ impl Storage {
         self.data_groups().map(|group| group.map().read().stats().expired_total).sum()
     }
 
+    /// Returns the number of keys in this node's groups, including expired ones that are not removed yet.
+    pub fn stored_keys(&self) -> u64 {
+        self.data_groups().map(|group| group.snapshots().key_count()).sum()
+    }
+
+    /// Returns the memory that the log takes, in bytes.
+    pub fn log_memory_bytes(&self) -> u64 {
+        self.replicas.deps().log.stats().memory_bytes()
+    }
+
     /// Returns the total number of keys evicted from this node's groups.
     pub fn evicted_keys(&self) -> u64 {
         self.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
     }
 
-    /// Returns the smallest voter count among this node's data groups, or 1 if it has none.
-    pub fn voters_min(&self) -> usize {
-        self.data_groups().map(|group| group.status().view(false).summary.voters.len()).min().unwrap_or(1)
+    /// Returns how many followers are guaranteed to have an acknowledged write: a majority minus the leader, in the smallest
+    /// of this node's data groups.
+    pub fn guaranteed_followers(&self) -> usize {
+        self.data_groups().map(|group| group.status().voters().len() / 2).min().unwrap_or(0)
     }
 
     /// Measures and limits the memory of frozen views in the background.
@@ -326,6 +353,18 @@ impl Storage {
     /// Returns whether the node is preparing to shut down.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
+    }
+
+    /// Tells the owner of the node to shut it down.
+    pub fn request_stop(&self, request: StopRequest) {
+        self.stop_request.send_replace(Some(request));
+    }
+
+    /// Waits until a client has told the node to stop, and returns the latest request.
+    pub async fn stop_requested(&self) -> StopRequest {
+        let mut requests = self.stop_request.subscribe();
+        let request = requests.wait_for(Option::is_some).await;
+        request.ok().and_then(|request| *request).unwrap_or(StopRequest::Graceful)
     }
 
     /// Records a fatal failure. Only the first reason is kept.

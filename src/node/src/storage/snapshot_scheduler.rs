@@ -32,6 +32,7 @@ use quorate_base::{GroupId, blocking};
 use quorate_common::metrics::Scrape;
 use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
+use quorate_util::clock::wall_ms;
 use tokio::time::Instant;
 
 use super::snapshot_policy::{GroupStats, Policy};
@@ -47,6 +48,8 @@ struct LastSnapshot {
     took: Duration,
     /// The smallest size of the group's map since the last snapshot, in bytes.
     map_bytes_min: u64,
+    /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node started.
+    saved_ms: u64,
 }
 
 /// The sizes and timings of this node's snapshots.
@@ -65,7 +68,13 @@ impl Snapshots {
 
     /// Records a group's map size and returns its last snapshot. A group without one counts from `opened`.
     fn last(&self, group: GroupId, map_bytes: u64, opened: Instant) -> LastSnapshot {
-        let none = LastSnapshot { at: opened, failures: 0, took: Duration::ZERO, map_bytes_min: map_bytes };
+        let none = LastSnapshot {
+            at: opened,
+            failures: 0,
+            took: Duration::ZERO,
+            map_bytes_min: map_bytes,
+            saved_ms: 0,
+        };
         let mut all = self.taken.lock();
         let taken = all.entry(group).or_insert(none);
         taken.map_bytes_min = taken.map_bytes_min.min(map_bytes);
@@ -76,7 +85,13 @@ impl Snapshots {
     /// log, so they count as growth.
     pub fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
-            *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
+            *taken = LastSnapshot {
+                at: Instant::now(),
+                failures: 0,
+                took,
+                map_bytes_min: map_bytes,
+                saved_ms: wall_ms(),
+            };
         }
     }
 
@@ -86,6 +101,11 @@ impl Snapshots {
         let Some(taken) = all.get_mut(&group) else { return 0 };
         (taken.at, taken.failures) = (Instant::now(), taken.failures.saturating_add(1));
         taken.failures
+    }
+
+    /// Returns the Unix time at which a group's last snapshot was complete, in ms, or 0 if it has taken none.
+    pub(super) fn saved_ms(&self, group: GroupId) -> u64 {
+        self.taken.lock().get(&group).map_or(0, |taken| taken.saved_ms)
     }
 
     pub fn disk_bytes(&self) -> u64 {
@@ -116,7 +136,8 @@ impl Storage {
             }
             due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
             for (_, group) in due {
-                self.take_snapshot(group).await;
+                // A failure is logged, and the policy schedules the next attempt.
+                let _ = self.take_snapshot(group).await;
                 group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
             }
         }
@@ -206,18 +227,20 @@ impl Storage {
         }
     }
 
-    async fn take_snapshot(&self, group: &Group) {
+    /// Takes a snapshot of a replica. The error says why there is none.
+    pub(super) async fn take_snapshot(&self, group: &Group) -> Result<(), String> {
         let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
         let taking = group.snapshots().take(started + whole_state_timeout(map_bytes));
         let result = unless_full(taking, || store.full()).await;
-        match result {
+        match &result {
             Ok(_) => self.snapshots.succeeded(group.id(), started.elapsed(), map_bytes),
             Err(error) => {
                 let failures = self.snapshots.failed(group.id());
                 tracing::warn!(group = group.id(), error, failures, "no snapshot taken");
             }
         }
+        result.map(drop)
     }
 
     fn snapshot_bytes(&self, group: GroupId) -> u64 {

@@ -100,7 +100,7 @@ async fn the_server_describes_itself() {
     assert!(clustered.call("INFO").await.contains("redis_mode:cluster"));
     assert!(redis.call("COMMAND DOCS set").await.contains("\"summary\""));
     assert!(redis.call("DEBUG SLEEP 0").await.starts_with("-ERR DEBUG command not allowed"));
-    assert_eq!(redis.call("WAIT 1 0").await, ":0");
+    assert_eq!(redis.call("WAIT 1 1").await, ":0");
     assert_eq!(redis.call("FUNCTION FLUSH").await, "+OK");
     assert_eq!(redis.call("OBJECT ENCODING a").await, "\"int\"");
     cluster.stop().await;

@@ -40,3 +40,5 @@ mod startup_and_shutdown;
 mod streams_and_blocking;
 mod tracking;
 mod transactions;
+mod unix_expiry;
+mod upkeep;

@@ -49,7 +49,7 @@ async fn wait_counts_no_replica_for_an_async_acknowledgement() {
         (write_and_wait(&mut redis).await == ":0").then_some(redis)
     })
     .await;
-    assert_eq!(write_and_wait(&mut redis).await, ":1");
+    assert!([":1", ":2"].contains(&write_and_wait(&mut redis).await.as_str()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

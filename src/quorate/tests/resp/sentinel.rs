@@ -52,6 +52,19 @@ async fn expect_switch(subscriber: &mut Redis, old: SocketAddr, new: SocketAddr)
     assert_eq!(message, format!("[\"message\", \"+switch-master\", \"{text}\"]"));
 }
 
+/// Follows ioredis when it looks for a replica.
+async fn expect_other_nodes_as_replicas(servers: &[Server], master: usize) {
+    let mut redis = Redis::connect(servers[master].resp).await;
+    assert!(redis.call("INFO").await.contains("role:master"));
+    assert_eq!(redis.call("CLIENT SETINFO LIB-NAME ioredis").await, "+OK");
+    let replicas = redis.call("SENTINEL SLAVES quorate").await;
+    for (index, server) in servers.iter().enumerate() {
+        assert_eq!(replicas.contains(&format!("\"{}\"", server.resp)), index != master, "{replicas}");
+    }
+    assert!(!redis.call("INFO").await.contains("role:"));
+    assert!(redis.call("INFO replication").await.contains("role:master"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_replies_like_redis_sentinel() {
     let cluster = Cluster::single_with(|config| {
@@ -65,7 +78,7 @@ async fn single_node_replies_like_redis_sentinel() {
     assert_eq!(id, call(server.resp_cluster, "CLUSTER MYID").await);
     let master = format!(
         "[\"name\", \"cache\", \"ip\", \"::1\", \"port\", \"6379\", \"runid\", {id}, \"flags\", \"master\", \
-         \"role-reported\", \"master\", \"config-epoch\", \"0\", \"num-slaves\", \"0\", \
+         \"role-reported\", \"master\", \"config-epoch\", \"0\", \"num-slaves\", \"1\", \
          \"num-other-sentinels\", \"0\", \"quorum\", \"1\"]"
     );
     assert_eq!(redis.call("SENTINEL MASTER cache").await, master);
@@ -73,7 +86,10 @@ async fn single_node_replies_like_redis_sentinel() {
     for (command, expected) in [
         ("SENTINEL get-master-addr-by-name cache", "[\"::1\", \"6379\"]"),
         (GET_ADDRESS, "nil"),
-        ("SENTINEL REPLICAS cache", "[]"),
+        (
+            "SENTINEL CKQUORUM cache",
+            "+OK 1 usable Sentinels. Quorum and failover authorization can be reached",
+        ),
         ("SENTINEL SLAVES cache", "[]"),
         ("SENTINEL SENTINELS cache", "[]"),
         ("SENTINEL MASTER other", "-ERR No such master with that name"),
@@ -86,6 +102,14 @@ async fn single_node_replies_like_redis_sentinel() {
     assert!(
         redis.call("SENTINEL FAILOVER cache").await.starts_with("-ERR SENTINEL FAILOVER is not supported")
     );
+    let replicas = redis.call("SENTINEL REPLICAS cache").await;
+    assert!(
+        replicas.contains("\"port\", \"6379\"") && replicas.contains("\"flags\", \"slave\""),
+        "{replicas}"
+    );
+    let info = redis.call("INFO sentinel").await;
+    assert!(info.contains("master0:name=cache,status=ok,address=::1:6379,slaves=1,sentinels=1"), "{info}");
+    assert!(!redis.call("INFO all").await.contains("# Sentinel"));
     assert!(redis.call("INFO replication").await.contains("connected_slaves:0"));
     assert!(call(server.resp_cluster, "SENTINEL MASTERS").await.contains("use the standalone port"));
     redis.call("HELLO 3").await;
@@ -100,6 +124,7 @@ async fn single_node_replies_like_redis_sentinel() {
 async fn killed_master_is_replaced_and_a_minority_names_no_master() {
     let mut cluster = Cluster::of_with(3, slow_heartbeats).await;
     let index = agreed_master(&cluster.servers).await;
+    expect_other_nodes_as_replicas(&cluster.servers, index).await;
     let killed = cluster.servers.remove(index);
     let old = killed.resp;
     let mut subscribers =
@@ -117,6 +142,12 @@ async fn killed_master_is_replaced_and_a_minority_names_no_master() {
     })
     .await;
     assert!(call(new, "SENTINEL MASTERS").await.contains("\"s_down,master,disconnected\""));
+    eventually("the minority has no quorum", async || {
+        call(new, "SENTINEL CKQUORUM quorate").await.starts_with("-NOQUORUM 1 usable").then_some(())
+    })
+    .await;
+    assert!(call(new, "INFO sentinel").await.contains("status=sdown"));
+    assert!(!call(new, "SENTINEL REPLICAS quorate").await.contains("\"flags\", \"slave\""));
     assert_eq!(call(new, "SENTINEL SENTINELS quorate").await.matches("\"runid\"").count(), 2);
     assert_eq!(call(new, "ROLE").await, "[\"master\", :0, []]");
 }

@@ -198,6 +198,8 @@ fn check_stored(selector: &Selector, command: &Command) -> Result<(), Refusal> {
 /// the pattern's literal prefix.
 fn allows_keyspace(selector: &Selector, namespace: NamespaceId, operation: &KeyspaceOp) -> bool {
     let (access, prefix) = match operation {
+        // Like the statistics of `INFO`, it covers all namespaces.
+        KeyspaceOp::MemoryStats => return selector.namespaces().is_none(),
         KeyspaceOp::FlushAll if selector.namespaces().is_some() => return false,
         KeyspaceOp::Flush | KeyspaceOp::FlushAll => (KeyAccess::WRITE, None),
         KeyspaceOp::Scan(plan) => (KeyAccess::READ, plan.pattern.as_ref().map(|glob| glob.literal_prefix())),

@@ -50,6 +50,11 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Auth,
     ),
     (
+        server_spec("server", "bgsave", -1, "1.0.0", "Take snapshots of this node's replicas in the background.")
+            .differs("As SAVE."),
+        ServerCommand::Bgsave,
+    ),
+    (
         // Cluster clients need a key to choose a node, so the first tag or the prefix stands in for one.
         Spec::new("cache", "cache.invalidate", -3, NO_FLAGS, KeyPositions::SECOND)
             .docs("", "O(1)", "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.")
@@ -151,6 +156,26 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Info,
     ),
     (
+        server_spec("server", "lastsave", 1, "1.0.0", "Get the Unix time of this node's last snapshots.")
+            .differs("Automatic snapshots count too, once every data group on the node has taken one."),
+        ServerCommand::Lastsave,
+    ),
+    (
+        server_spec("server", "latency", -2, "2.8.13", "Inspect the latency of this node's commands.")
+            .with_subcommands(subcommand_specs::LATENCY)
+            .differs(
+                "The only event is `command`, and it includes the time for replication. latency-monitor-threshold \
+                 starts at the value of --slow-log.",
+            ),
+        ServerCommand::Latency,
+    ),
+    (
+        server_spec("server", "module", -2, "4.0.0", "Inspect the loaded modules.")
+            .with_subcommands(subcommand_specs::MODULE)
+            .differs("Nodes do not load native extensions."),
+        ServerCommand::Module,
+    ),
+    (
         server_spec("server", "monitor", 1, "1.0.0", "Stream the commands that this node receives.")
             .with(&[NoMulti])
             .differs(
@@ -223,6 +248,13 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Role,
     ),
     (
+        server_spec("server", "save", 1, "1.0.0", "Take snapshots of this node's replicas.").with(&[NoMulti]).differs(
+            "Writes no RDB file, and does not block other clients. A snapshot shortens the next start; writes are \
+             durable without it. Use `quorate backup` for a copy of the data.",
+        ),
+        ServerCommand::Save,
+    ),
+    (
         server_spec("scripting", "script", -2, "2.6.0", "Manage the script cache.")
             .with(&[UnlimitedArgs])
             .with_subcommands(subcommand_specs::SCRIPT)
@@ -247,6 +279,13 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .with_subcommands(subcommand_specs::SENTINEL)
             .differs("Read-only, and on the standalone port only. See `docs/reference/sentinel.md`."),
         ServerCommand::Sentinel,
+    ),
+    (
+        server_spec("server", "shutdown", -1, "1.0.0", "Stop this node gracefully.").with(&[NoMulti]).differs(
+            "Acts like SIGTERM, and NOW skips --shutdown-delay. Only SAVE takes snapshots first; NOSAVE loses no \
+             writes. ABORT always fails, because a shutdown cannot be cancelled.",
+        ),
+        ServerCommand::Shutdown,
     ),
     (
         server_spec("server", "slowlog", -2, "2.2.12", "Inspect the slow log.")
@@ -297,11 +336,11 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             "wait",
             3,
             "3.0.0",
-            "Get the number of replicas that have the preceding writes.",
+            "Wait until a number of replicas have the preceding writes.",
         )
         .differs(
-            "Writes reach a majority before they are acknowledged, so this returns immediately \
-             with the size of the majority minus the leader. Returns 0 after `async` writes.",
+            "Counts the followers in the groups that the connection has written to, and returns the smallest count. \
+             A majority has a write before it is acknowledged. Returns 0 immediately after `async` writes.",
         ),
         ServerCommand::Wait,
     ),

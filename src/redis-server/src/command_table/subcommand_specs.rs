@@ -123,8 +123,9 @@ pub(super) const CONFIG: &[Spec] = &[
     Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
     server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
-        "acl-pubsub-default, acllog-max-len, slowlog-log-slower-than, slowlog-max-len and tracking-table-max-keys change on this node until it \
-         restarts. maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass change \
+        "acl-pubsub-default, acllog-max-len, latency-monitor-threshold, slowlog-log-slower-than, slowlog-max-len and \
+         tracking-table-max-keys change on this node until it restarts. \
+         maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass change \
          in the whole cluster, and persist. A namespace's own setting overrides them. A memory limit of 0 selects \
          the one that each node was started with. Other settings are read-only.",
     ),
@@ -154,6 +155,22 @@ pub(super) const FUNCTION: &[Spec] = &[
         .differs("running_script is always null: functions do not block the server."),
 ];
 
+pub(super) const LATENCY: &[Spec] = &[
+    server_spec("server", "latency|doctor", 2, "2.8.13", "Get a report on the latency spikes."),
+    server_spec("server", "latency|graph", 3, "2.8.13", "Get a graph of the latency spikes of an event."),
+    Spec::help("server", "latency|help", "2.8.13"),
+    server_spec("server", "latency|histogram", -2, "7.0.0", "Get the latency distribution of commands.")
+        .differs("A subcommand counts as its command. In a pipelined batch, each command has the latency of the batch."),
+    server_spec("server", "latency|history", 3, "2.8.13", "Get the latency spikes of an event."),
+    server_spec("server", "latency|latest", 2, "2.8.13", "Get the latest latency spike of each event."),
+    server_spec("server", "latency|reset", -2, "2.8.13", "Discard the latency spikes of events."),
+];
+
+pub(super) const MODULE: &[Spec] = &[
+    Spec::help("server", "module|help", "5.0.0"),
+    server_spec("server", "module|list", 2, "4.0.0", "List the loaded modules.").differs("Always empty."),
+];
+
 pub(super) const SCRIPT: &[Spec] = &[
     server_spec("scripting", "script|exists", -3, "2.6.0", "Check whether scripts are in the script cache."),
     server_spec("scripting", "script|flush", -2, "2.6.0", "Remove all scripts from the script cache.")
@@ -180,6 +197,14 @@ pub(super) const PUBSUB: &[Spec] = &[
 ];
 
 pub(super) const SENTINEL: &[Spec] = &[
+    server_spec(
+        "sentinel",
+        "sentinel|ckquorum",
+        3,
+        "2.8.4",
+        "Check that enough nodes are up to replace the master.",
+    )
+    .differs("Counts the voters of the meta group."),
     server_spec("sentinel", "sentinel|get-master-addr-by-name", 3, "2.8.4", "Get the address of the master.")
         .differs("Returns null if this node cannot reach the master or a majority."),
     Spec::help("sentinel", "sentinel|help", "6.2.0"),
@@ -188,10 +213,11 @@ pub(super) const SENTINEL: &[Spec] = &[
     server_spec("sentinel", "sentinel|masters", 2, "2.8.4", "List the masters.").differs("There is one."),
     server_spec("sentinel", "sentinel|myid", 2, "6.2.0", "Get the id of this node."),
     server_spec("sentinel", "sentinel|replicas", 3, "5.0.0", "List the replicas of the master.")
-        .differs("Always empty."),
+        .differs("Lists the other nodes, which also accept writes, or the master if none of them is up."),
     server_spec("sentinel", "sentinel|sentinels", 3, "2.8.4", "List the other Sentinels.")
         .differs("Every node with a standalone port is a Sentinel."),
-    server_spec("sentinel", "sentinel|slaves", 3, "2.8.0", "The old name of REPLICAS."),
+    server_spec("sentinel", "sentinel|slaves", 3, "2.8.0", "The old name of REPLICAS.")
+        .differs("Empty for Predis, and for clients that have not named their library with CLIENT SETINFO."),
 ];
 
 pub(super) const SLOWLOG: &[Spec] = &[

@@ -52,7 +52,7 @@ use crate::limits::{
 };
 use crate::reply::{read_reply, write_reply};
 use crate::server::{Call, ServerCommand};
-use crate::session::{ListenerKind, Session};
+use crate::session::{GroupFilter, ListenerKind, Session};
 use crate::{RespShared, acl, command_table, transaction};
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
@@ -129,6 +129,7 @@ pub(crate) async fn execute_run(
         );
     }
     let took = elapsed.saturating_sub(stats.timings.blocked);
+    shared.latency_spikes.observe(took);
     if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
         let request = start.describe(completed, &session.client, request_id(client, first), &stats);
         if session.large_reply.is_some() {
@@ -399,8 +400,14 @@ impl Executor<'_> {
         } else {
             self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await
         };
-        self.session.has_async_write |=
-            allows_async_ack && written.results.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        for ok in written.results.iter().flatten() {
+            self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
+            self.session.written_groups.insert(ok.group);
+        }
+        // The result of a write to several groups names only one of them.
+        if run.spans_slots() {
+            self.session.written_groups = GroupFilter::ALL;
+        }
         if let Some(tracking) = &mut self.session.tracking {
             let results = run.writes.iter().zip(&written.results);
             tracking.record_versions(

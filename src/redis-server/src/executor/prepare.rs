@@ -69,6 +69,8 @@ impl Executor<'_> {
             Ok(next) => return next,
             Err(reply) => reply,
         };
+        // A blocked command that is rejected at a later attempt has its reply, and must not wait again.
+        self.session.blocked = None;
         if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
             self.session.on_transient_rejection(entry);
         }

@@ -81,6 +81,11 @@ impl CommandRun {
         }
     }
 
+    /// Returns whether a store command of the run has keys in several slots.
+    pub(super) fn spans_slots(&self) -> bool {
+        self.cross_slot > 0
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX
             || self.txns >= RESP_BATCH_TXNS_MAX

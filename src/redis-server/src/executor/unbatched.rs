@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 use quorate_commands::commands::collections::{
     block_timeout, dollar_id_positions, idle_reads, is_idle, last_id,
 };
-use quorate_commands::commands::spec::DataCommand;
+use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
 use quorate_commands::plan::{Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
@@ -25,11 +25,13 @@ use super::Executor;
 use super::prepare::Alone;
 use crate::blocking::{AttemptOutcome, after_attempt};
 use crate::classify::Route;
+use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
 use crate::server::ServerCommand;
-use crate::{keyspace, server, waiting};
+use crate::session::GroupFilter;
+use crate::{command_table, keyspace, server, waiting};
 
 impl Executor<'_> {
     /// Executes the first of `frames`, and writes its reply. Returns the number of commands completed: none if it blocks,
@@ -42,7 +44,13 @@ impl Executor<'_> {
         out: &mut BytesMut,
     ) -> usize {
         let frame = &frames[0];
+        if row.is_some_and(|row| may_write(&command_table::all()[row])) {
+            self.session.written_groups = GroupFilter::ALL;
+        }
         let reply = match alone {
+            Alone::Server(ServerCommand::Wait) => {
+                Box::pin(server::wait::attempt(&mut self.call(&frame[1..]))).await
+            }
             Alone::Server(ServerCommand::Eval(_)) => return self.run_scripts(frames, out).await,
             Alone::Server(server) => Box::pin(server::run(server, &mut self.call(&frame[1..]))).await,
             Alone::Overlay(command) => Some(self.execute_on_overlay(command, frame).await),
@@ -209,4 +217,11 @@ impl Executor<'_> {
         }
         empty_reply
     }
+}
+
+/// Returns whether a command may write. If it is executed alone, the groups that it writes to are not recorded.
+fn may_write(entry: &CommandEntry) -> bool {
+    entry.writes
+        || entry.spec.has(Property::WritesAnyKey)
+        || matches!(entry.kind, CommandKind::Server(ServerCommand::Exec))
 }

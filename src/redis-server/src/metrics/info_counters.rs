@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::RespMetrics;
 use crate::command_table;
-use crate::limits::RESP_RATE_INTERVAL;
+use crate::limits::{LATENCY_BUCKETS, RESP_RATE_INTERVAL};
 
 /// The values of all counters at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub(crate) struct CommandStats {
     /// The total latency of the command's calls, from start to reply. In a batch, every command counts the
     /// latency of the whole batch.
     pub(crate) total_us: u64,
+    /// The calls by their latency. Bucket `i` has those of up to 2^`i` µs that are in no earlier one.
+    pub(crate) latencies: [u64; LATENCY_BUCKETS],
     pub(crate) rejected: u64,
     /// How many of the `calls` returned an error.
     pub(crate) failed: u64,
@@ -39,6 +41,7 @@ impl CommandStats {
         Self {
             calls: self.calls.saturating_sub(before.calls),
             total_us: self.total_us.saturating_sub(before.total_us),
+            latencies: std::array::from_fn(|at| self.latencies[at].saturating_sub(before.latencies[at])),
             rejected: self.rejected.saturating_sub(before.rejected),
             failed: self.failed.saturating_sub(before.failed),
         }

@@ -4,6 +4,7 @@
 //! clients cannot increase the label cardinality.
 
 pub(crate) mod info_counters;
+pub(crate) mod latency_spikes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -18,12 +19,16 @@ use quorate_common::per_thread::{PerThread, ShardedCounter};
 use quorate_util::clock::boot_ms;
 
 use crate::command_table;
-use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};
+use crate::limits::{
+    LATENCY_BUCKETS, RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL,
+};
 
 /// The counters of one command.
 #[derive(Debug, Default)]
 struct CommandCounters {
-    succeeded: AtomicU64,
+    /// The calls by their latency, as in [`CommandStats::latencies`]. There is no other count of calls, so the histogram
+    /// costs a command no additional update.
+    latencies: [AtomicU64; LATENCY_BUCKETS],
     failed: AtomicU64,
     rejected: AtomicU64,
     total_us: AtomicU64,
@@ -66,9 +71,13 @@ pub(crate) struct RespMetrics {
 impl RespMetrics {
     /// Records an executed command with its reply and latency. `row` is its index in the command table.
     pub(crate) fn record_call(&self, row: Option<usize>, reply: &Value, elapsed: Duration) {
-        let row = self.row(row);
-        if self.count_if_error(reply) { &row.failed } else { &row.succeeded }.fetch_add(1, Relaxed);
-        row.total_us.fetch_add(micros(elapsed), Relaxed);
+        let (row, elapsed_us) = (self.row(row), micros(elapsed));
+        let bucket = (u64::BITS - elapsed_us.saturating_sub(1).leading_zeros()) as usize;
+        row.latencies[bucket.min(LATENCY_BUCKETS - 1)].fetch_add(1, Relaxed);
+        row.total_us.fetch_add(elapsed_us, Relaxed);
+        if self.count_if_error(reply) {
+            row.failed.fetch_add(1, Relaxed);
+        }
     }
 
     pub(crate) fn record_rejection(&self, row: Option<usize>, reply: &Value) {
@@ -84,8 +93,16 @@ impl RespMetrics {
     /// Returns the counters of a row of the command table, summed over all threads.
     fn command_stats(&self, row: usize) -> CommandStats {
         let failed = self.rows.sum(|rows| &rows.0[row].failed);
+        let mut latencies = [0; LATENCY_BUCKETS];
+        for rows in self.rows.copies() {
+            for (sum, count) in latencies.iter_mut().zip(&rows.0[row].latencies) {
+                *sum += count.load(Relaxed);
+            }
+        }
         CommandStats {
-            calls: self.rows.sum(|rows| &rows.0[row].succeeded) + failed,
+            // Another thread's failure may be visible before its call.
+            calls: latencies.iter().sum::<u64>().max(failed),
+            latencies,
             total_us: self.rows.sum(|rows| &rows.0[row].total_us),
             rejected: self.rows.sum(|rows| &rows.0[row].rejected),
             failed,

@@ -1,6 +1,7 @@
 //! `CONFIG`: settings under their Redis names.
 //!
-//! The settings of the slow log and the ACL log, `acl-pubsub-default` and the size of the tracking table can be changed at runtime, for this node only.
+//! The settings of the slow log and the ACL log, `acl-pubsub-default`, the latency threshold and the size of the
+//! tracking table can be changed at runtime, for this node only.
 //! The limits on memory and connections, the eviction policy, keyspace events and the password change for the whole cluster, and persist.
 //! All other settings are read-only and come from startup options.
 
@@ -27,7 +28,7 @@ const HELP: &[&str] = &[
     "GET <pattern> [<pattern> ...]",
     "    Return the settings that match the patterns.",
     "SET <name> <value> [<name> <value> ...]",
-    "    Changes slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
+    "    Changes latency-monitor-threshold, slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
     "    Changes maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass in the whole cluster.",
     "RESETSTAT",
     "    Reset the statistics of INFO. The counters of /metrics are not affected.",
@@ -40,6 +41,7 @@ const PUBSUB_DEFAULT: &str = "acl-pubsub-default";
 const DATABASES: &str = "databases";
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_MAX_LEN: &str = "slowlog-max-len";
+const SPIKE_THRESHOLD: &str = "latency-monitor-threshold";
 const MAX_BYTES: &str = "maxmemory";
 const CLIENTS_MAX: &str = "maxclients";
 const CLIENT_BYTES_MAX: &str = "maxmemory-clients";
@@ -91,7 +93,8 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("bind", address.map(|address| address.ip().to_string()).unwrap_or_default()),
         ("cluster-enabled", text(cluster)),
         (DATABASES, call.context.databases.to_string()),
-        ("latency-tracking", text("no")),
+        (SPIKE_THRESHOLD, call.shared.latency_spikes.threshold_ms().to_string()),
+        ("latency-tracking", text("yes")),
         ("lazyfree-lazy-user-flush", text("no")),
         (CLIENTS_MAX, call.node.config().resp_connections.to_string()),
         (MAX_BYTES, maxmemory(call).to_string()),
@@ -146,6 +149,7 @@ enum SettingChange {
     AclLogMaxLen(usize),
     AllChannels(bool),
     Password(Bytes),
+    SpikeThresholdMs(u64),
     /// A setting of the cluster under its own name, and its new value.
     Cluster(&'static str, Option<String>),
 }
@@ -177,6 +181,7 @@ async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
             SettingChange::SlowerThan(from) => slow.set_threshold(from),
             SettingChange::SlowlogMaxLen(max_len) => slow.set_max_len(max_len),
             SettingChange::TrackedMax(keys_max) => call.shared.tracker.set_keys_max(keys_max),
+            SettingChange::SpikeThresholdMs(ms) => call.shared.latency_spikes.set_threshold_ms(ms),
             SettingChange::AclLogMaxLen(max_len) => call.node.authenticator().log().set_max_len(max_len),
             SettingChange::AllChannels(has_all) => call.node.authenticator().set_all_channels(has_all),
             SettingChange::Cluster(..) | SettingChange::Password(_) => {}
@@ -223,6 +228,7 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
                 return Err(set_error(name, "this text stands for a hidden password"));
             }
             REQUIREPASS => SettingChange::Password(value.clone()),
+            SPIKE_THRESHOLD => SettingChange::SpikeThresholdMs(in_range(0, i64::MAX)?.cast_unsigned()),
             MAX_BYTES => SettingChange::Cluster(MEMORY_MAX, memory()?),
             CLIENT_BYTES_MAX => SettingChange::Cluster("client-memory-max", memory()?),
             CLIENTS_MAX => {

@@ -3,6 +3,7 @@
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use quorate_auth::Right;
 use quorate_base::key::NamespaceId;
@@ -13,7 +14,7 @@ use quorate_commands::protocol::Value;
 use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
 use tokio::time::Instant;
 
-use super::{Call, cluster, config, redis_node_id};
+use super::{Call, cluster, config, redis_node_id, sentinel};
 use crate::keyspace;
 use crate::metrics::info_counters::Totals;
 use crate::session::ListenerKind;
@@ -24,7 +25,7 @@ type InfoLines = Vec<String>;
 /// A section: its name, whether it is included by default, and the function that renders it.
 type Section = (&'static str, bool, fn(&Call<'_>, &Totals) -> InfoLines);
 
-/// All sections except `Keyspace`, which requires querying the groups.
+/// All sections except `Sentinel`, and `Keyspace`, which requires querying the groups.
 const SECTIONS: &[Section] = &[
     ("Server", true, server),
     ("Clients", true, clients),
@@ -39,6 +40,7 @@ const SECTIONS: &[Section] = &[
     ("Quorate", true, quorate),
 ];
 const KEYSPACE: &str = "Keyspace";
+const SENTINEL: &str = "Sentinel";
 /// The sections that show the activity of other clients. They need `metrics` or `admin`.
 const RESTRICTED: [&str; 4] = ["Stats", "CPU", "Commandstats", "Errorstats"];
 
@@ -62,6 +64,10 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         if !RESTRICTED.contains(name) || may_see_metrics(call) {
             section(name, lines(call, &totals));
         }
+    }
+    // Monitoring tools take a server for a Sentinel if `INFO ALL` has this section, so it must be named.
+    if call.arguments.iter().any(|arg| is_keyword(arg, SENTINEL)) {
+        section(SENTINEL, sentinel::info(call));
     }
     if is_requested(KEYSPACE, true) {
         section(KEYSPACE, keys(call).await);
@@ -164,13 +170,25 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     lines
 }
 
-/// `loading` agrees with `PING`, and every write is logged. An I/O error stops the node, so a full disk is the only
-/// failure that it can report.
+/// `loading` agrees with `PING`. The `rdb` fields describe snapshots, and the `aof` fields the log, which has every write. An
+/// I/O error stops the node, so a full disk is the only failure of the log that it can report.
 fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
+    let saves = call.node.storage().save_status();
+    let status = |has_failed| if has_failed { "err" } else { "ok" };
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     vec![
         line("loading", u8::from(super::connection::is_unavailable(call))),
+        line("rdb_changes_since_last_save", saves.changes),
+        line("rdb_bgsave_in_progress", u8::from(saves.running_for.is_some())),
+        line("rdb_last_save_time", saves.saved_ms / 1000),
+        line("rdb_last_bgsave_status", status(saves.has_failed)),
+        line("rdb_last_bgsave_time_sec", seconds(saves.last_took)),
+        line("rdb_current_bgsave_time_sec", seconds(saves.running_for)),
+        line("rdb_saves", saves.count),
         line("aof_enabled", 1),
-        line("aof_last_write_status", if call.node.storage().is_disk_full() { "err" } else { "ok" }),
+        line("aof_rewrite_in_progress", 0),
+        line("aof_last_write_status", status(call.node.storage().is_disk_full())),
+        line("aof_current_size", saves.log_bytes),
     ]
 }
 
@@ -194,7 +212,10 @@ fn stats(call: &Call<'_>, totals: &Totals) -> InfoLines {
 
 /// On the standalone port every node is a master without replicas, because it accepts writes to any key.
 fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
-    let alone = || vec![line("role", "master"), line("connected_slaves", 0)];
+    let alone = || {
+        let role = (!sentinel::is_role_check(call)).then(|| line("role", "master"));
+        role.into_iter().chain([line("connected_slaves", 0)]).collect()
+    };
     let mut lines = cluster::replication_info(call).unwrap_or_else(alone);
     // The nodes of a cluster share one history. No node has the id 0.
     lines.extend(call.node.storage().cluster_id().map(|id| line("master_replid", redis_node_id(&id, 0))));

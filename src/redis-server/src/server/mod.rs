@@ -8,11 +8,14 @@ mod command;
 mod config;
 pub(crate) mod connection;
 mod info;
+mod latency;
 mod misc_commands;
 pub(crate) mod pubsub;
 pub(crate) mod sentinel;
 mod slowlog;
 mod tracking;
+mod upkeep;
+pub(crate) mod wait;
 
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;
@@ -50,6 +53,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Acl => flatten(acl::run(call).await),
         ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
+        ServerCommand::Bgsave => upkeep::bgsave(call),
         ServerCommand::CacheInvalidate => cache_commands::invalidate(call).await,
         ServerCommand::Client => return client_command::run(call).await,
         ServerCommand::Cluster => flatten(cluster::run(call).await),
@@ -66,6 +70,9 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Function => flatten(functions::run(call).await),
         ServerCommand::Hello => flatten(connection::hello(call)),
         ServerCommand::Info => info::run(call).await,
+        ServerCommand::Lastsave => upkeep::lastsave(call),
+        ServerCommand::Latency => latency::run(call),
+        ServerCommand::Module => upkeep::module(call),
         ServerCommand::Monitor => pubsub::monitor(call),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
@@ -78,17 +85,19 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Readwrite => connection::readonly(call, false),
         ServerCommand::Reset => connection::reset(call),
         ServerCommand::Role => info::role(call),
+        ServerCommand::Save => upkeep::save(call).await,
         ServerCommand::Script => commands::script(call).await,
         ServerCommand::Select => flatten(connection::select(call)),
         ServerCommand::Sentinel => sentinel::run(call).await,
+        ServerCommand::Shutdown => return upkeep::shutdown(call).await.err(),
         ServerCommand::Slowlog => slowlog::run(call),
         ServerCommand::Spublish => pubsub::publish(call, true).await,
         ServerCommand::Subscribe(kind) => pubsub::subscribe(call, kind).await,
         ServerCommand::Time => misc_commands::time(call.context.wall_ms),
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
-        ServerCommand::Wait => misc_commands::wait(call),
-        ServerCommand::WaitAof => misc_commands::wait_aof(call),
+        ServerCommand::Wait => wait::in_transaction(call).await,
+        ServerCommand::WaitAof => wait::wait_aof(call),
         ServerCommand::Watch => flatten(transaction::watch(call).await),
     })
 }

@@ -15,6 +15,8 @@ use crate::reply::quoted;
 use crate::session::ListenerKind;
 
 const HELP: &[&str] = &[
+    "CKQUORUM <master-name>",
+    "    Check that enough nodes are up to replace the master.",
     "GET-MASTER-ADDR-BY-NAME <master-name>",
     "    Return the host and port of the master.",
     "MASTER <master-name>",
@@ -24,7 +26,7 @@ const HELP: &[&str] = &[
     "MYID",
     "    Return the id of this node.",
     "REPLICAS <master-name>",
-    "    Return an empty list: every node serves as a master.",
+    "    Show the state of the nodes that clients can use as replicas.",
     "SENTINELS <master-name>",
     "    Show the state of the other nodes.",
 ];
@@ -50,7 +52,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     let lower_case = subcommand.to_ascii_lowercase();
     match (lower_case.as_slice(), arguments) {
         (b"get-master-addr-by-name", [name]) if !is_known(name) => Value::NullArray,
-        (b"master" | b"replicas" | b"slaves" | b"sentinels", [name]) if !is_known(name) => no_such_master(),
+        (b"ckquorum" | b"master" | b"replicas" | b"slaves" | b"sentinels", [name]) if !is_known(name) => {
+            no_such_master()
+        }
         (b"get-master-addr-by-name", [_]) => match sentinel.settled_view().await {
             Some(view) if !view.master.is_down => {
                 let (host, port) = host_and_port(&view.master.address);
@@ -61,7 +65,14 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         },
         (b"master", [_]) => sentinel.settled_view().await.map_or_else(no_such_master, describe),
         (b"masters", []) => Value::Array(sentinel.settled_view().await.into_iter().map(describe).collect()),
-        (b"replicas" | b"slaves", [_]) => Value::Array(Vec::new()),
+        (b"ckquorum", [_]) => sentinel.view().map_or_else(no_such_master, |view| check_quorum(&view)),
+        (b"slaves", [_]) if may_be_predis(call) => Value::Array(Vec::new()),
+        (b"replicas" | b"slaves", [_]) => {
+            let Some(view) = sentinel.settled_view().await else { return Value::Array(Vec::new()) };
+            Value::Array(
+                view.replicas.iter().map(|node| describe_replica(&cluster, node, &view.master)).collect(),
+            )
+        }
         (b"sentinels", [_]) => {
             let others = sentinel.view().map(|view| view.others).unwrap_or_default();
             Value::Array(others.iter().map(|node| describe_sentinel(&cluster, node)).collect())
@@ -69,8 +80,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         (b"myid", []) => bulk(redis_node_id(&cluster, call.node.id())),
         (b"help", []) => help("SENTINEL", HELP),
         (
-            b"ckquorum"
-            | b"config"
+            b"config"
             | b"debug"
             | b"failover"
             | b"flushconfig"
@@ -92,6 +102,49 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     }
 }
 
+/// Predis sends its reads to any node that `SENTINEL SLAVES` lists, and fails them if that node's role is `master`. With an
+/// empty list it uses the master. Most of its versions do not name their library.
+fn may_be_predis(call: &Call<'_>) -> bool {
+    let [library, _] = &*call.session.client.library.lock();
+    library.is_empty() || library.starts_with(b"predis")
+}
+
+/// Returns whether an `INFO` may be the one with which ioredis checks a new connection. It rejects a node whose role is not
+/// the one that it has requested from a Sentinel, but accepts one that reports none. Every node serves both roles.
+pub(super) fn is_role_check(call: &Call<'_>) -> bool {
+    call.arguments.is_empty() && call.session.client.library.lock()[0].starts_with(b"ioredis")
+}
+
+/// Returns the lines of `INFO sentinel`.
+pub(super) fn info(call: &Call<'_>) -> Vec<String> {
+    if call.session.listener_kind == ListenerKind::Cluster {
+        return Vec::new();
+    }
+    let Some(view) = call.node.sentinel().view() else { return vec!["sentinel_masters:0".to_owned()] };
+    let (host, port) = host_and_port(&view.master.address);
+    let master = format!(
+        "master0:name={},status={},address={host}:{port},slaves={},sentinels={}",
+        call.shared.config.sentinel_master_name,
+        if view.master.is_down { "sdown" } else { "ok" },
+        view.replicas.len(),
+        view.others.len() + 1,
+    );
+    vec!["sentinel_masters:1".to_owned(), master]
+}
+
+fn check_quorum(&SentinelView { usable, quorum, .. }: &SentinelView) -> Value {
+    if usable >= quorum {
+        Value::Status(format!(
+            "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+        ))
+    } else {
+        Value::Error(format!(
+            "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority of {quorum} and \
+             authorize a failover"
+        ))
+    }
+}
+
 fn no_such_master() -> Value {
     Value::err("No such master with that name")
 }
@@ -102,9 +155,21 @@ fn describe_master(cluster: &str, name: &str, view: &SentinelView) -> Value {
     fields.extend([
         (Value::text("role-reported"), Value::text("master")),
         (Value::text("config-epoch"), bulk(view.epoch)),
-        (Value::text("num-slaves"), Value::text("0")),
+        (Value::text("num-slaves"), bulk(view.replicas.len())),
         (Value::text("num-other-sentinels"), bulk(view.others.len())),
         (Value::text("quorum"), bulk(view.quorum)),
+    ]);
+    Value::Map(fields)
+}
+
+fn describe_replica(cluster: &str, node: &SentinelNode, master: &SentinelNode) -> Value {
+    let flags = if node.is_down { "s_down,slave,disconnected" } else { "slave" };
+    let (host, port) = host_and_port(&master.address);
+    let mut fields = common_fields(cluster, &node.address, node, flags);
+    fields.extend([
+        (Value::text("master-link-status"), Value::text(if node.is_down { "err" } else { "ok" })),
+        (Value::text("master-host"), bulk(host)),
+        (Value::text("master-port"), bulk(port)),
     ]);
     Value::Map(fields)
 }

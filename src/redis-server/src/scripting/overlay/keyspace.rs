@@ -35,6 +35,7 @@ impl Overlay {
             KeyspaceOp::Size => self.count_keys(),
             KeyspaceOp::Random => self.random_key(),
             KeyspaceOp::Accesses(key, statistic) => self.key_statistic(&key, statistic),
+            KeyspaceOp::MemoryStats => Ok(keyspace::memory_stats(&self.node)),
             KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
             KeyspaceOp::FlushAll => {
                 let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));

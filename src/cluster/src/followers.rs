@@ -1,0 +1,104 @@
+//! Counts the followers that have a client's writes, for Redis's `WAIT`.
+//!
+//! A write's reply has no log index, and writes must not pay for one. The leader of each group therefore takes a read index
+//! when the count begins, which covers every acknowledged write, and reports how many followers have matched it. A follower
+//! that has the client's writes but lacks later ones is not counted, so the count may be too low but never too high.
+
+use futures_util::future::join_all;
+use quorate_base::GroupId;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::metadata::META_GROUP;
+use quorate_node::storage::Storage;
+use tokio::time::{Instant, sleep};
+
+use crate::admin::AdminClient;
+use crate::admin_requests::AdminRequest;
+use crate::cluster_node::ClusterNode;
+use crate::limits::{FOLLOWERS_RETRY_PAUSE, FOLLOWERS_WAIT, VIEW_TIMEOUT};
+
+/// How many followers are known to have the writes that some groups had acknowledged when the count began.
+#[derive(Debug)]
+pub struct FollowerCount(Vec<GroupFollowers>);
+
+#[derive(Debug)]
+struct GroupFollowers {
+    group: GroupId,
+    /// An index that covers the writes, once a leader has reported one.
+    index: Option<u64>,
+    count: usize,
+}
+
+impl FollowerCount {
+    /// Returns the smallest number of followers in any of the groups.
+    pub fn get(&self) -> usize {
+        self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
+    }
+}
+
+impl GroupFollowers {
+    /// Queries the leader, which waits a while for the count to be `at_least`. Returns whether it has responded.
+    async fn update(&mut self, admin: &AdminClient, at_least: usize, deadline: Instant) -> bool {
+        let request = AdminRequest::Followers { group: self.group, index: self.index, at_least };
+        let Ok((index, count)) = admin.call_leader(self.group, &request, deadline).await else {
+            return false;
+        };
+        self.index = Some(index);
+        // A new leader has yet to learn what its followers have.
+        self.count = self.count.max(count);
+        true
+    }
+}
+
+impl ClusterNode {
+    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a leader does not
+    /// respond promptly, the count is that of a majority, which has every acknowledged write.
+    pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
+        let metadata = self.requests().router.metadata();
+        let all = metadata.iter().flat_map(|metadata| metadata.groups.keys().copied());
+        let mut groups: Vec<GroupId> = all.filter(|group| *group != META_GROUP).collect();
+        if groups.iter().any(|group| is_included(*group)) {
+            groups.retain(|group| is_included(*group));
+        }
+        let count = self.storage().guaranteed_followers();
+        let mut groups: Vec<_> =
+            groups.into_iter().map(|group| GroupFollowers { group, index: None, count }).collect();
+        let deadline = Instant::now() + VIEW_TIMEOUT;
+        join_all(groups.iter_mut().map(|followers| followers.update(&self.control.admin, 0, deadline))).await;
+        FollowerCount(groups)
+    }
+
+    /// Waits until `count` has reached `wanted`, which may be never. The count is current if the wait is cancelled.
+    pub async fn await_followers(&self, count: &mut FollowerCount, wanted: usize) {
+        let waits = count.0.iter_mut().map(|followers| async move {
+            while followers.count < wanted {
+                let deadline = Instant::now() + FOLLOWERS_WAIT + VIEW_TIMEOUT;
+                if !followers.update(&self.control.admin, followers.count + 1, deadline).await {
+                    sleep(FOLLOWERS_RETRY_PAUSE).await;
+                }
+            }
+        });
+        join_all(waits).await;
+    }
+}
+
+/// Handles [`AdminRequest::Followers`].
+pub(crate) async fn count_at_leader(
+    storage: &Storage,
+    group: GroupId,
+    index: Option<u64>,
+    at_least: usize,
+) -> Result<(u64, usize)> {
+    let replica = storage.replica(group)?;
+    let not_leader = || {
+        let detail = format!("node {} does not lead group {group}", storage.id);
+        let mut error = Error::not_applied(ErrorKind::NoLeader, detail);
+        error.leader = replica.status().leader();
+        error
+    };
+    let index = match index {
+        Some(index) => index,
+        None => replica.reads().read_index(true).await.map_err(|_| not_leader())?,
+    };
+    let count = replica.status().await_followers(index, at_least, FOLLOWERS_WAIT).await;
+    Ok((index, count.ok_or_else(not_leader)?))
+}

@@ -1,0 +1,129 @@
+//! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::{GroupId, task};
+use quorate_util::clock::wall_ms;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::Storage;
+
+/// Why a save did not happen, or not completely.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SaveError {
+    /// Another save is running. The message is Redis's, which clients match.
+    #[error("Background save already in progress")]
+    InProgress,
+    /// A replica has no new snapshot. The others may have one.
+    #[error("no snapshot of group {group} was taken: {reason}")]
+    Snapshot {
+        /// The first group that failed.
+        group: GroupId,
+        /// What went wrong.
+        reason: String,
+    },
+    /// The save was cancelled.
+    #[error("the node stopped before its snapshots were complete")]
+    Stopped,
+}
+
+/// The state of this node's saves.
+#[derive(Debug, Clone, Copy)]
+pub struct SaveStatus {
+    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. At first it is the
+    /// time at which the node started.
+    pub saved_ms: u64,
+    /// How long the current save has been running, if there is one.
+    pub running_for: Option<Duration>,
+    /// The duration of the last save, if there was one.
+    pub last_took: Option<Duration>,
+    /// Whether the last save failed, and the automatic snapshots have not made up for it.
+    pub has_failed: bool,
+    /// The number of saves that have begun since the node started.
+    pub count: u64,
+    /// About how many changes to keys the snapshots do not cover.
+    pub changes: u64,
+    /// The bytes of the log that are not purged yet.
+    pub log_bytes: u64,
+}
+
+/// What the node remembers of its saves.
+#[derive(Debug)]
+pub(super) struct Saves {
+    saved_ms: u64,
+    started_at: Option<Instant>,
+    last_took: Option<Duration>,
+    has_failed: bool,
+    count: u64,
+}
+
+impl Saves {
+    pub(super) fn new() -> Self {
+        Self { saved_ms: wall_ms(), started_at: None, last_took: None, has_failed: false, count: 0 }
+    }
+
+    /// Accounts for automatic snapshots, the oldest of which is from `oldest_ms`. Clients wait for the end of a save by
+    /// watching the time, so it does not change during one.
+    fn observe(&mut self, oldest_ms: u64) {
+        if self.started_at.is_none() && oldest_ms > self.saved_ms {
+            self.saved_ms = oldest_ms;
+            self.has_failed = false;
+        }
+    }
+}
+
+impl Storage {
+    /// Starts a save in the background, and returns a future of its result. Dropping the future does not stop the save.
+    ///
+    /// # Errors
+    /// [`SaveError::InProgress`] if a save is running.
+    pub fn start_save(
+        self: &Arc<Self>,
+    ) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
+        let oldest_ms = self.oldest_snapshot_ms();
+        let mut saves = self.saves.lock();
+        if saves.started_at.is_some() {
+            return Err(SaveError::InProgress);
+        }
+        saves.observe(oldest_ms);
+        saves.started_at = Some(Instant::now());
+        saves.count += 1;
+        let (done, result) = oneshot::channel();
+        let storage = self.clone();
+        task::spawn(async move { drop(done.send(storage.save().await)) });
+        Ok(async { result.await.unwrap_or(Err(SaveError::Stopped)) })
+    }
+
+    async fn save(&self) -> Result<(), SaveError> {
+        let mut result = Ok(());
+        for replica in self.replicas.all() {
+            let taken = self.take_snapshot(&replica).await;
+            result = result.and(taken.map_err(|reason| SaveError::Snapshot { group: replica.id(), reason }));
+        }
+        let mut saves = self.saves.lock();
+        saves.last_took = saves.started_at.take().map(|started_at| started_at.elapsed());
+        saves.has_failed = result.is_err();
+        if result.is_ok() {
+            saves.saved_ms = wall_ms();
+        }
+        result
+    }
+
+    /// Returns the state of this node's saves.
+    pub fn save_status(&self) -> SaveStatus {
+        let oldest_ms = self.oldest_snapshot_ms();
+        let changes = self.data_groups().map(|group| group.snapshots().changes_since_snapshot()).sum();
+        let log_bytes = self.replicas.deps().log.stats().live_bytes;
+        let mut saves = self.saves.lock();
+        saves.observe(oldest_ms);
+        let Saves { saved_ms, started_at, last_took, has_failed, count } = *saves;
+        let running_for = started_at.map(|started_at| started_at.elapsed());
+        SaveStatus { saved_ms, running_for, last_took, has_failed, count, changes, log_bytes }
+    }
+
+    fn oldest_snapshot_ms(&self) -> u64 {
+        self.data_groups().map(|group| self.snapshots.saved_ms(group.id())).min().unwrap_or(0)
+    }
+}
