@@ -29,6 +29,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
         .with_group_time(),
     write("hsetex", Writer::Hash(hsetex), Work::Limited, Growth::Data, Event::ByArguments(hsetex_events))
         .with_group_time(),
+    write("halign", Writer::Hash(halign), Work::Limited, Growth::None, Event::None).with_group_time(),
     write("hpersist", Writer::Hash(hpersist), Work::Limited, Growth::None, Event::Own),
     write("hgetdel", Writer::Hash(hgetdel), Work::Limited, Growth::None, Event::Named("hdel")),
     read("hdeadlines", Reader::Hash(hdeadlines), Work::Limited).with_group_time(),
@@ -177,6 +178,17 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
         }
     }
     Ok(CollectionReply::flag(is_allowed))
+}
+
+/// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is written with
+/// TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
+fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let (expiry, _, now_ms) = expiry_and_time(arguments)?;
+    let ttl_ms = if let FieldExpiry::AfterMs(ttl_ms) = expiry { ttl_ms } else { 0 };
+    if let Some(earliest) = hash.next_deadline() {
+        hash.shift_deadlines(now_ms.saturating_add(ttl_ms).wrapping_sub(earliest).cast_signed());
+    }
+    Ok(CollectionReply::Null)
 }
 
 fn hpersist(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

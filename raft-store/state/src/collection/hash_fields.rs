@@ -110,6 +110,13 @@ impl Hash {
         had_deadline
     }
 
+    /// Moves all deadlines by `by_ms`, in constant time.
+    pub(super) fn shift_deadlines(&mut self, by_ms: i64) {
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
+        }
+    }
+
     /// Returns the number of fields whose deadline is at or before `now_ms`.
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
         let Some(deadlines) = &self.deadlines else { return 0 };
@@ -161,8 +168,8 @@ impl Collection {
 
     /// Converts the field deadlines of a hash to a clock that is ahead by `by_ms`, in constant time.
     pub fn shift_field_deadlines(&mut self, by_ms: i64) {
-        if let Self::Hash(Hash { deadlines: Some(deadlines), .. }) = self {
-            deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
+        if let Self::Hash(hash) = self {
+            hash.shift_deadlines(by_ms);
         }
     }
 }

@@ -1,16 +1,19 @@
 //! `DUMP` and `RESTORE`, using Redis's serialization format so that values can be moved to and from Redis.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
+use quorate_state::command::{
+    Command, Condition, Content, Delete, Expiry, OnCollection, Rejection, Reply, Set, Txn,
+};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::rdb::RdbValue;
 
 use super::args::{
     PlanResult, above_value_max, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata,
-    read_part, syntax_error, write_one,
+    syntax_error, unexpected_reply, write_one,
 };
+use super::collections::call;
 use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
-use crate::plan::Context;
+use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -31,15 +34,22 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
-    Ok(read_part(key(context, name)?, ValuePart::Full, move |context, entry, time_ms| {
-        let Some(Entry { value, mut content, .. }) = entry else { return Value::bulk_or_null(None) };
-        content.shift_field_deadlines(context.wall_ms.cast_signed() - time_ms.cast_signed());
+    let key = key(context, name)?;
+    let reads = [(key.clone(), ValuePart::Full), (key, ValuePart::UnixTime)].into_iter().collect();
+    let builder = ReadReplyBuilder::new(|_, found| {
+        let [full, others @ ..] = found else { return unexpected_reply() };
+        let Some(Entry { value, mut content, .. }) = full.entry.take() else { return Value::Null };
+        let Some(offset_ms) = others.first().and_then(|times| times.entry.as_ref()?.unix_offset_ms()) else {
+            return unexpected_reply();
+        };
+        content.shift_field_deadlines(offset_ms);
         let dumped = match content {
             Content::Collection(collection) => RdbValue::Collection(collection),
             _ => RdbValue::String(value),
         };
         Value::bulk_or_null(Some(dumped.dump().into()))
-    }))
+    });
+    Ok(Plan::Read { reads, builder })
 }
 
 /// The options of `RESTORE`.
@@ -102,16 +112,35 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     };
     let command = match restored {
         Some((content, value)) if ttl == 0 || remaining_ms > 0 => {
-            Command::Set(Set { key, value, content, expiry, condition })
+            set_with_unix_field_deadlines(context, Set { key, value, content, expiry, condition })?
         }
         // The key has expired, or all its fields have.
         _ => Command::Delete(Delete { key, condition }),
     };
-    Ok(write_one(command, |reply| match reply {
+    Ok(write_one(command, restore_reply))
+}
+
+/// Returns the command for a `Set` whose field deadlines, if it has any, are Unix times.
+fn set_with_unix_field_deadlines(context: &Context, mut set: Set) -> Result<Command, Value> {
+    let Some(earliest_ms) = set.content.field_deadline() else { return Ok(Command::Set(set)) };
+    // `Set` takes TTLs, which count from a later moment than this one. The second command corrects that.
+    set.content.shift_field_deadlines(-context.wall_ms.cast_signed());
+    let align =
+        OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };
+    let watched = (set.condition != Condition::None).then(|| (set.key.clone(), set.condition));
+    Ok(Command::Txn(Txn::new(
+        watched.into_iter().collect(),
+        vec![Command::Set(set), Command::OnCollection(align)],
+    )))
+}
+
+fn restore_reply(reply: Reply) -> Value {
+    match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::OK,
         Reply::Rejected(Rejection::VersionMismatch { .. }) => busy(),
+        Reply::Many(replies) => replies.into_iter().next().map_or_else(unexpected_reply, restore_reply),
         reply => fallback_reply(reply),
-    }))
+    }
 }
 
 /// Returns the TTL and the value, which is `None` for a hash whose fields have all expired.
@@ -127,9 +156,7 @@ fn parse_ttl_and_value(
             Err(above_value_max(context.value_bytes_max))
         }
         Some(RdbValue::String(value)) => Ok((ttl, Some((Content::Octets, value)))),
-        Some(RdbValue::Collection(mut collection)) => {
-            // `Set` takes field deadlines as TTLs.
-            collection.shift_field_deadlines(-context.wall_ms.cast_signed());
+        Some(RdbValue::Collection(collection)) => {
             Ok((ttl, Some((Content::Collection(collection), Bytes::new()))))
         }
     }

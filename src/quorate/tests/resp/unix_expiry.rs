@@ -28,6 +28,10 @@ const FIELD_WRITES: &[&[&str]] = &[
     &["HSET|#|f|v", "HEXPIREAT|#|$|FIELDS|1|f"],
     &["HSET|#|f|v", "HGETEX|#|PXAT|@|FIELDS|1|f"],
     &["HSETEX|#|PXAT|@|FIELDS|1|f|v"],
+    &[
+        "HSETEX|other#|PXAT|@|FIELDS|1|f|v",
+        "EVAL|redis.call('RESTORE', KEYS[1], 0, redis.call('DUMP', KEYS[2]))|2|#|other#",
+    ],
     &["EVAL|redis.call('HSETEX', KEYS[1], 'PXAT', ARGV[1], 'FIELDS', 1, 'f', 'v')|1|#|@"],
 ];
 

@@ -95,7 +95,7 @@ pub(super) fn write_reply(reply: Reply) -> Value {
     }
 }
 
-fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, Value> {
+pub(super) fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, Value> {
     let command = CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?;
     CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))
 }
