@@ -85,9 +85,8 @@ impl HashLoader {
     }
 }
 
-/// Appends the type code and the value of a hash whose earliest deadline is `first_ms`.
+/// Appends a hash, in the encoding [`HASH`], whose earliest deadline is `first_ms`.
 pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
-    out.push(HASH);
     put_u64(out, first_ms);
     put_length(out, hash.len() as u64);
     for (field, value) in hash.iter() {
@@ -97,5 +96,15 @@ pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
         );
         put_string(out, field);
         put_string(out, value);
+    }
+}
+
+/// Appends a hash in the encoding [`VALKEY_HASH`].
+pub(super) fn put_for_valkey(out: &mut Vec<u8>, hash: &Hash) {
+    put_length(out, hash.len() as u64);
+    for (field, value) in hash.iter() {
+        put_string(out, field);
+        put_string(out, value);
+        put_u64(out, hash.deadline(field).unwrap_or(NEVER));
     }
 }

@@ -88,16 +88,16 @@ pub(super) mod opcode {
     /// Only in Valkey.
     pub(super) const SLOT_IMPORT: u8 = 0xf3;
     pub(super) const SLOT_INFO: u8 = 0xf4;
-    pub(super) const FUNCTION: u8 = 0xf5;
+    pub(crate) const FUNCTION: u8 = 0xf5;
     pub(super) const MODULE_AUX: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
     pub(super) const FREQUENCY: u8 = 0xf9;
     pub(super) const AUX: u8 = 0xfa;
     pub(super) const RESIZE_DB: u8 = 0xfb;
-    pub(super) const EXPIRE_TIME_MS: u8 = 0xfc;
+    pub(crate) const EXPIRE_TIME_MS: u8 = 0xfc;
     pub(super) const EXPIRE_TIME: u8 = 0xfd;
-    pub(super) const SELECT_DB: u8 = 0xfe;
-    pub(super) const END: u8 = 0xff;
+    pub(crate) const SELECT_DB: u8 = 0xfe;
+    pub(crate) const END: u8 = 0xff;
 }
 
 /// Incrementally decodes an RDB file from chunks of any size.

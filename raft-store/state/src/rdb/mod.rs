@@ -2,7 +2,7 @@
 //!
 //! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`] writes
 //! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
-//! Redis 7.4 for hashes with field deadlines).
+//! Redis 7.4 for hashes with field deadlines). [`RdbWriter`] writes files with the same encodings.
 
 mod collections;
 mod field_ttl;
@@ -13,6 +13,7 @@ mod skip_value;
 mod stream;
 mod strings;
 mod unsupported;
+mod writer;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
@@ -24,6 +25,7 @@ use crate::collection::Collection;
 
 pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
 pub use functions::{dump_libraries, load_libraries};
+pub use writer::{FieldTtlUnsupported, RdbFormat, RdbWriter};
 
 /// An RDB value, without its key and TTL. Field deadlines are in Unix milliseconds.
 #[derive(Debug, Clone, PartialEq)]
@@ -181,46 +183,56 @@ impl RdbValue {
 
     /// Encodes the value as a `DUMP` payload.
     pub fn dump(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mut version = VERSION;
-        match self {
-            Self::String(value) => {
-                out.push(value_type::STRING);
-                put_string(&mut out, value);
-            }
-            Self::Collection(Collection::List(items)) => {
-                put_all(&mut out, value_type::LIST, items.len(), items.iter())
-            }
-            Self::Collection(Collection::Set(members)) => {
-                put_all(&mut out, value_type::SET, members.len(), members.iter().map(|(member, _)| member));
-            }
-            Self::Collection(Collection::Hash(fields)) => {
-                if let Some(first_ms) = fields.next_deadline() {
-                    field_ttl::put(&mut out, fields, first_ms);
-                    version = FIELD_TTL_VERSION;
-                } else {
-                    let both = fields.iter().flat_map(|(name, value)| [name, value]);
-                    put_all(&mut out, value_type::HASH, fields.len(), both);
-                }
-            }
-            Self::Collection(Collection::SortedSet(members)) => {
-                out.push(value_type::SORTED_SET);
-                put_length(&mut out, members.len() as u64);
-                for (score, member) in members.iter() {
-                    put_string(&mut out, member);
-                    put_u64(&mut out, score.to_bits());
-                }
-            }
-            Self::Collection(Collection::Stream(entries)) => {
-                out.push(value_type::STREAM_2);
-                stream::put(&mut out, entries);
-                version = STREAM_VERSION;
-            }
-        }
+        let value_type = self.value_type(false);
+        let mut out = vec![value_type];
+        self.put(&mut out, false);
+        let version = match value_type {
+            field_ttl::HASH => FIELD_TTL_VERSION,
+            value_type::STREAM_2 => STREAM_VERSION,
+            _ => VERSION,
+        };
         out.extend_from_slice(&version.to_le_bytes());
         let checksum = checksum(&out);
         put_u64(&mut out, checksum);
         out
+    }
+
+    /// Returns the type code of the encoding that [`Self::put`] writes.
+    fn value_type(&self, is_valkey: bool) -> u8 {
+        let Self::Collection(collection) = self else { return value_type::STRING };
+        match collection {
+            Collection::List(_) => value_type::LIST,
+            Collection::Set(_) => value_type::SET,
+            Collection::Hash(fields) if fields.next_deadline().is_none() => value_type::HASH,
+            Collection::Hash(_) if is_valkey => field_ttl::VALKEY_HASH,
+            Collection::Hash(_) => field_ttl::HASH,
+            Collection::SortedSet(_) => value_type::SORTED_SET,
+            Collection::Stream(_) => value_type::STREAM_2,
+        }
+    }
+
+    /// Appends the value without its type code.
+    fn put(&self, out: &mut Vec<u8>, is_valkey: bool) {
+        match self {
+            Self::String(value) => put_string(out, value),
+            Self::Collection(Collection::List(items)) => put_all(out, items.len(), items.iter()),
+            Self::Collection(Collection::Set(members)) => {
+                put_all(out, members.len(), members.iter().map(|(member, _)| member));
+            }
+            Self::Collection(Collection::Hash(fields)) => match fields.next_deadline() {
+                Some(_) if is_valkey => field_ttl::put_for_valkey(out, fields),
+                Some(first_ms) => field_ttl::put(out, fields, first_ms),
+                None => put_all(out, fields.len(), fields.iter().flat_map(|(name, value)| [name, value])),
+            },
+            Self::Collection(Collection::SortedSet(members)) => {
+                put_length(out, members.len() as u64);
+                for (score, member) in members.iter() {
+                    put_string(out, member);
+                    put_u64(out, score.to_bits());
+                }
+            }
+            Self::Collection(Collection::Stream(entries)) => stream::put(out, entries),
+        }
     }
 }
 
@@ -251,8 +263,7 @@ fn verify_footer(dump: &Bytes) -> Result<Decoder, DumpError> {
     Ok(Decoder::new(dump.slice(..value)))
 }
 
-fn put_all<'a>(out: &mut Vec<u8>, value_type: u8, count: usize, strings: impl Iterator<Item = &'a [u8]>) {
-    out.push(value_type);
+fn put_all<'a>(out: &mut Vec<u8>, count: usize, strings: impl Iterator<Item = &'a [u8]>) {
     put_length(out, count as u64);
     strings.for_each(|string| put_string(out, string));
 }
