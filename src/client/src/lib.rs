@@ -58,7 +58,10 @@ pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
 pub use self::locks::OwnedLock;
-pub use self::mirror::{Mirror, MirrorStats};
+pub use self::mirror::{
+    ClusterDestination, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, MirrorError,
+    MirrorErrorScope, MirrorStats, StateParts,
+};
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
 pub use self::read_through::{OriginError, OriginResult};
 pub use self::retry::{ApiRequest, ApiResponse};

@@ -1,11 +1,16 @@
-//! Asynchronous mirroring of keys from one cluster to another.
+//! Asynchronous mirroring of keys from a cluster to a [`MirrorDestination`].
 //!
-//! The destination merges key states idempotently and in any order, so the mirror only has to deliver each
-//! changed state eventually. It may crash at any time, and two mirrors may do the same work.
+//! The mirror learns from the change feed which keys have changed, reads their current states, and delivers those.
+//! Another cluster merges states idempotently and in any order, so the mirror may crash at any time, and two mirrors
+//! may do the same work. For any other destination, the mirror delivers the states of each key in order.
 
 mod backlog;
+mod claims;
+mod cluster;
+mod destination;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -25,6 +30,11 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use self::backlog::Backlog;
+use self::claims::Claims;
+pub use self::cluster::ClusterDestination;
+pub use self::destination::{
+    KeyStates, KeysPage, MergedStates, MirrorDestination, MirrorError, MirrorErrorScope, StateParts,
+};
 use crate::entry::decode_key;
 use crate::watch::RawEvent;
 use crate::{ApiRequest, ApiResponse, ChangeStream, Client, ClientError, WatchOptions, encode};
@@ -34,8 +44,8 @@ const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
 /// The header with the indexes of the keys whose values are too large for a response.
 const LARGE: HeaderName = HeaderName::from_static("x-quorate-large");
 const BATCH_KEYS_MAX: usize = 500;
-/// A request for key states ends at this many bytes of keys in base64.
-const BATCH_KEY_BYTES_MAX: usize = 1 << 20;
+/// A request for key states ends at this many bytes of keys, which are 1 MiB in base64.
+const BATCH_KEY_BYTES_MAX: usize = 768 << 10;
 const PAGES_IN_FLIGHT: usize = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The interval of the change feed's progress events.
@@ -68,39 +78,34 @@ impl MirrorStats {
         let mirrored_ns = Some(self.mirrored_ns.load(Relaxed)).filter(|mirrored_ns| *mirrored_ns > 0)?;
         Some(Duration::from_nanos(clock::boot_ns().saturating_sub(mirrored_ns)))
     }
+
+    /// Returns whether the destination has every change that the source's groups had applied at this boot clock time, in
+    /// ns. A cross-group transaction may be applied after it was acknowledged.
+    pub fn has_mirrored_until(&self, time_ns: u64) -> bool {
+        self.mirrored_ns.load(Relaxed) >= time_ns
+    }
+
+    fn count(&self, merged: MergedStates) {
+        self.applied.fetch_add(merged.applied, Relaxed);
+        self.stale.fetch_add(merged.stale, Relaxed);
+    }
 }
 
-/// Mirrors a namespace's keys from one cluster to another.
+/// Mirrors a namespace's keys to a destination, which is another cluster by default.
 #[derive(Debug)]
-pub struct Mirror {
+pub struct Mirror<D = ClusterDestination> {
     from: Client,
-    to: Client,
+    to: D,
     prefix: String,
-    from_id: String,
-    /// The key under which the destination stores the mirror's cursor, and a client for that key's namespace.
-    cursor_key: (String, Client),
-    stats: MirrorStats,
+    stats: Arc<MirrorStats>,
     backlog: Mutex<Backlog>,
     backlog_changed: Notify,
+    claims: Claims,
 }
 
-/// A cluster's id, and its namespace for mirror cursors.
+/// A page of a cluster's scan.
 #[derive(Deserialize)]
-struct MirroredCluster {
-    cluster_id: String,
-    cursors: String,
-}
-
-/// The result of merging a batch of key states.
-#[derive(Deserialize)]
-struct Merged {
-    applied: u64,
-    stale: u64,
-}
-
-/// A page of keys.
-#[derive(Deserialize)]
-struct KeysPage {
+struct ScanPage {
     entries: Vec<NamedKey>,
     cursor: Option<String>,
 }
@@ -117,14 +122,7 @@ struct NamedKey {
 
 /// The time and version of a key's deletion, if it was deleted.
 type Deletion = Option<(u64, u64)>;
-/// Keys in base64.
-type KeyBatch = BTreeMap<String, Deletion>;
-
-impl NamedKey {
-    fn encoded(self) -> Option<String> {
-        decode_key(self.key, self.key_b64).map(|key| BASE64.encode(key))
-    }
-}
+type KeyBatch = BTreeMap<Bytes, Deletion>;
 
 impl Mirror {
     /// Creates a mirror of the keys with `prefix`, between the namespaces of the two clients.
@@ -132,72 +130,74 @@ impl Mirror {
     /// # Errors
     /// If a cluster is unreachable, or both clients point to the same cluster.
     pub async fn new(from: Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
-        let (source, target) = (cluster(&from).await?, cluster(&to).await?);
-        if source.cluster_id == target.cluster_id {
-            return Err(ClientError::Invalid(
-                "cannot mirror: the source and the destination are the same cluster".into(),
-            ));
-        }
-        let cursor_key = format!("{}/{}/{prefix}", source.cluster_id, from.namespace);
-        let cursor_key = (cursor_key, to.namespace(&target.cursors));
-        let (prefix, stats) = (prefix.to_owned(), MirrorStats::default());
-        let mirror = Self {
+        let to = ClusterDestination::new(&from, to, prefix).await?;
+        Ok(Self::with_destination(from, to, prefix))
+    }
+}
+
+impl<D: MirrorDestination> Mirror<D> {
+    /// Creates a mirror of the keys with `prefix`, from the client's namespace to any destination.
+    pub fn with_destination(from: Client, to: D, prefix: &str) -> Self {
+        Self {
             from,
             to,
-            prefix,
-            from_id: source.cluster_id,
-            cursor_key,
-            stats,
+            prefix: prefix.to_owned(),
+            stats: Arc::default(),
             backlog: Mutex::default(),
             backlog_changed: Notify::new(),
-        };
-        // Merging an empty batch creates the namespaces that the destination needs.
-        mirror.to.call(&mirror.merge_request(Bytes::new())).await?;
-        Ok(mirror)
+            claims: Claims::default(),
+        }
     }
 
     /// Returns the mirror's statistics.
-    pub fn stats(&self) -> &MirrorStats {
+    pub fn stats(&self) -> &Arc<MirrorStats> {
         &self.stats
     }
 
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     ///
     /// # Errors
-    /// If a cluster rejects a request with a permanent error, unless that concerns only [some keys](MirrorStats::failed_keys).
-    pub async fn run(&self) -> Result<(), ClientError> {
+    /// If either side rejects a request with a permanent error, unless that concerns only [some keys](MirrorStats::failed_keys).
+    pub async fn run(&self) -> Result<(), D::Error> {
         // The cursor that an earlier run left there may be past keys whose transfer it did not finish.
         *self.backlog.lock() = Backlog::default();
         self.stats.failed.lock().clear();
         tokio::try_join!(self.copy_and_follow(), self.drain_backlog()).map(drop)
     }
 
-    async fn copy_and_follow(&self) -> Result<(), ClientError> {
-        let (key, saved) = &self.cursor_key;
-        let after = retry_temporary(|| saved.get(key)).await?;
-        let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
+    async fn copy_and_follow(&self) -> Result<(), D::Error> {
+        let after = retry_temporary(|| self.to.saved_cursor()).await?;
         let mut in_sync = after.is_some();
         let options = WatchOptions { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
         let mut changes = self.from.changes(options);
-        changes.ensure_connected().await?;
+        // A stream without a cursor would skip changes when it reconnects, so the copy waits for the first event.
+        while changes.cursor().is_none() {
+            match self.mirror_next_batch(&mut changes).await {
+                Err(error) if error.scope() == MirrorErrorScope::Temporary => sleep(RETRY_PAUSE).await,
+                result => drop(result?),
+            }
+        }
+        let mut copied_ns = 0;
         loop {
             if in_sync {
-                in_sync = self.follow(&mut changes).await?;
+                in_sync = self.follow(&mut changes, copied_ns).await?;
             } else {
                 // Keep mirroring changes during the copy, so that the source need not retain a long history.
                 self.stats.copies.fetch_add(1, Relaxed);
                 let copy = std::pin::pin!(self.copy());
                 in_sync = self.follow_during(&mut changes, copy).await?;
+                copied_ns = clock::boot_ns();
             }
         }
     }
 
-    /// Mirrors changes. Returns `false` when a full copy is needed.
-    async fn follow(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
+    /// Mirrors changes after a full copy that ended at `copied_ns`. Returns `false` when another one is needed.
+    async fn follow(&self, changes: &mut ChangeStream, copied_ns: u64) -> Result<bool, D::Error> {
         while self.mirror_next_batch(changes).await? {
             let mut backlog = self.backlog.lock();
             backlog.cursor = changes.cursor().map(str::to_owned);
-            backlog.caught_up_ns = changes.caught_up_ns();
+            // The copy leaves a key that was created meanwhile to its event, so earlier progress proves nothing.
+            backlog.caught_up_ns = changes.caught_up_ns().filter(|caught_up_ns| *caught_up_ns >= copied_ns);
             self.backlog_changed.notify_one();
         }
         Ok(false)
@@ -207,8 +207,8 @@ impl Mirror {
     async fn follow_during(
         &self,
         changes: &mut ChangeStream,
-        mut copy: std::pin::Pin<&mut impl Future<Output = Result<(), ClientError>>>,
-    ) -> Result<bool, ClientError> {
+        mut copy: std::pin::Pin<&mut impl Future<Output = Result<(), D::Error>>>,
+    ) -> Result<bool, D::Error> {
         let mut in_sync = true;
         loop {
             let mut transfer = std::pin::pin!(self.mirror_next_batch(changes));
@@ -224,11 +224,11 @@ impl Mirror {
     }
 
     /// Mirrors the next batch of changes. Returns `false` if a full copy is needed.
-    async fn mirror_next_batch(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
+    async fn mirror_next_batch(&self, changes: &mut ChangeStream) -> Result<bool, D::Error> {
         let (mut keys, mut in_sync) = (KeyBatch::new(), true);
         let mut next = Some(changes.receive().await?);
         while let Some(event) = next {
-            in_sync &= add_event_key(event, &mut keys)?;
+            in_sync &= add_event_key(event, &mut keys, D::RESOLVES_CONFLICTS)?;
             next = if keys.len() < BATCH_KEYS_MAX { changes.try_receive() } else { None };
         }
         self.mirror_keys(keys, false).await?;
@@ -236,18 +236,30 @@ impl Mirror {
     }
 
     /// Copies all keys of the source, then removes those that exist only at the destination.
-    async fn copy(&self) -> Result<(), ClientError> {
-        self.each_page(&self.from, false).await?;
-        self.each_page(&self.to, true).await
+    async fn copy(&self) -> Result<(), D::Error> {
+        // A transfer in flight may have read its key before a flush, and write it after the destination was listed.
+        self.defer(self.claims.keys());
+        self.each_page(false).await?;
+        self.each_page(true).await
     }
 
-    /// Mirrors the state of every key that the cluster `of` has. With `only_removed`, mirrors only removals.
-    async fn each_page(&self, of: &Client, only_removed: bool) -> Result<(), ClientError> {
+    /// Mirrors the state of every key of the source. With `only_removed`, mirrors the removals among the keys of the
+    /// destination instead.
+    async fn each_page(&self, only_removed: bool) -> Result<(), D::Error> {
         let mut in_flight = FuturesUnordered::new();
         let mut cursor = None;
         loop {
-            let page = retry_temporary(|| self.page(of, cursor.as_deref())).await?;
-            let keys = page.entries.into_iter().filter_map(NamedKey::encoded).map(|key| (key, None));
+            let page = {
+                let mut page = std::pin::pin!(retry_temporary(|| self.page(cursor.as_deref(), only_removed)));
+                // The pages in flight must keep running, because one of them may be using the destination's connection.
+                loop {
+                    tokio::select! {
+                        page = &mut page => break page?,
+                        Some(transfer) = in_flight.next() => transfer?,
+                    }
+                }
+            };
+            let keys = page.keys.into_iter().map(|key| (key, None));
             in_flight.push(self.mirror_keys(keys.collect(), only_removed));
             cursor = page.cursor;
             while in_flight.len() >= PAGES_IN_FLIGHT || cursor.is_none() {
@@ -259,17 +271,23 @@ impl Mirror {
         }
     }
 
-    async fn page(&self, of: &Client, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
-        let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
-        let (namespace, prefix) = (encode(of.namespace.as_bytes()), encode(self.prefix.as_bytes()));
-        let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
-        of.call(&ApiRequest::new(Method::GET, path)).await?.parse()
+    async fn page(&self, cursor: Option<&str>, of_destination: bool) -> Result<KeysPage, D::Error> {
+        if of_destination {
+            self.to.keys(&self.prefix, cursor).await
+        } else {
+            Ok(scan(&self.from, &self.prefix, cursor).await?)
+        }
     }
 
     /// Mirrors the states of these keys. If the destination rejects one, the backlog finds out which.
-    async fn mirror_keys(&self, mut keys: KeyBatch, only_removed: bool) -> Result<(), ClientError> {
+    async fn mirror_keys(&self, mut keys: KeyBatch, only_removed: bool) -> Result<(), D::Error> {
+        let _claim = (!D::RESOLVES_CONFLICTS).then(|| {
+            let (claim, busy) = self.claims.claim_free(&mut keys);
+            self.defer(busy);
+            claim
+        });
         match self.merge_keys(&mut keys, only_removed).await {
-            Err(error) if is_caused_by_key(&error) => {
+            Err(error) if error.scope() == MirrorErrorScope::Key => {
                 self.defer(keys);
                 Ok(())
             }
@@ -279,23 +297,32 @@ impl Mirror {
 
     /// Reads the states of these keys from the source and merges them into the destination, or adds them to the backlog
     /// if their values are large. After an error, `keys` contains those that are not done.
-    async fn merge_keys(&self, keys: &mut KeyBatch, only_removed: bool) -> Result<(), ClientError> {
+    async fn merge_keys(&self, keys: &mut KeyBatch, only_removed: bool) -> Result<(), D::Error> {
         let mut count_max = keys.len();
         while !keys.is_empty() {
             let requested = first_keys(keys, count_max);
             let request = self.states_request(&requested, &format!("gone={only_removed}"));
-            let states = retry_temporary(|| self.from.call(&request)).await?;
-            let request = self.merge_request(states.body.clone());
-            self.count_merged(&retry_temporary(|| self.to.call(&request)).await?)?;
+            let requested_ms = clock::wall_ms();
+            let response = retry_temporary(|| self.from.call(&request)).await?;
             // The remaining keys did not fit into the response.
-            let count = header_numbers(&states, KEYS).first().copied().unwrap_or(0);
-            let large = header_numbers(&states, LARGE);
+            let count = header_numbers(&response, KEYS).first().copied().unwrap_or(0);
+            let large = header_numbers(&response, LARGE);
+            let mut states = KeyStates {
+                encoded: response.body,
+                keys: Vec::new(),
+                read_ms: requested_ms..=clock::wall_ms(),
+            };
             let mut deferred = KeyBatch::new();
-            for (index, (key, deleted)) in requested.into_iter().take(count).enumerate() {
-                keys.remove(&key);
+            for (index, (key, deleted)) in requested.iter().take(count).enumerate() {
                 if large.contains(&index) {
-                    deferred.insert(key, deleted);
+                    deferred.insert(key.clone(), *deleted);
+                } else if !only_removed {
+                    states.keys.push(key.clone());
                 }
+            }
+            self.stats.count(retry_temporary(|| self.to.merge(&states)).await?);
+            for key in requested.keys().take(count) {
+                keys.remove(key);
             }
             self.defer(deferred);
             // The source would read many more values than fit, for nothing.
@@ -314,27 +341,24 @@ impl Mirror {
     fn states_request(&self, keys: &KeyBatch, query: &str) -> ApiRequest {
         let requested = keys.iter().map(|(key, deleted)| match deleted {
             Some((time_ms, version)) => {
-                json!({ "key_b64": key, "deleted_ms": time_ms, "deleted_version": version })
+                json!({ "key_b64": BASE64.encode(key), "deleted_ms": time_ms, "deleted_version": version })
             }
-            None => json!({ "key_b64": key }),
+            None => json!({ "key_b64": BASE64.encode(key) }),
         });
         let body = json!({ "keys": requested.collect::<Vec<_>>() });
         let path = format!("/v1/mirror/{}/states?{query}", encode(self.from.namespace.as_bytes()));
         ApiRequest::new(Method::POST, path).json(&body).idempotent()
     }
+}
 
-    fn merge_request(&self, states: Bytes) -> ApiRequest {
-        let path = format!("/v1/mirror/{}?from={}", encode(self.to.namespace.as_bytes()), self.from_id);
-        ApiRequest::new(Method::POST, path).bytes(states).idempotent()
-    }
-
-    /// Adds the result of a merge to the statistics. Returns the number of states that it covers.
-    fn count_merged(&self, response: &ApiResponse) -> Result<u64, ClientError> {
-        let Merged { applied, stale } = response.parse()?;
-        self.stats.applied.fetch_add(applied, Relaxed);
-        self.stats.stale.fetch_add(stale, Relaxed);
-        Ok(applied + stale)
-    }
+/// Returns a page of the keys in a client's namespace.
+async fn scan(of: &Client, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
+    let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
+    let (namespace, prefix) = (encode(of.namespace.as_bytes()), encode(prefix.as_bytes()));
+    let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
+    let page: ScanPage = of.call(&ApiRequest::new(Method::GET, path)).await?.parse()?;
+    let keys = page.entries.into_iter().filter_map(|entry| decode_key(entry.key, entry.key_b64));
+    Ok(KeysPage { keys: keys.collect(), cursor: page.cursor })
 }
 
 /// Returns as many of the first keys as fit into one request.
@@ -356,42 +380,35 @@ fn header_numbers(response: &ApiResponse, name: HeaderName) -> Vec<usize> {
     text.split(',').filter_map(|number| number.parse().ok()).collect()
 }
 
-/// Returns whether other keys may succeed where this request has failed.
-fn is_caused_by_key(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected(problem) if matches!(problem.status, 400 | 413 | 422 | 500 | 507))
-}
-
-async fn cluster(client: &Client) -> Result<MirroredCluster, ClientError> {
-    let path = format!("/v1/mirror/{}", encode(client.namespace.as_bytes()));
-    client.call(&ApiRequest::new(Method::GET, path)).await?.parse()
-}
-
 /// Adds the event's key to `keys`. Returns `false` if the event may affect any key.
-fn add_event_key(event: RawEvent, keys: &mut KeyBatch) -> Result<bool, ClientError> {
-    let deleted = match event.name.as_str() {
-        "put" => None,
-        "delete" => {
-            let NamedKey { time_ms, version, .. } = event.parse()?;
-            Some((time_ms, version))
-        }
-        // The destination expires and evicts keys independently.
-        "expire" | "evict" | "progress" => return Ok(true),
+fn add_event_key(
+    event: RawEvent,
+    keys: &mut KeyBatch,
+    resolves_conflicts: bool,
+) -> Result<bool, ClientError> {
+    match event.name.as_str() {
+        "progress" => return Ok(true),
+        // Another cluster expires and evicts keys independently.
+        "expire" | "evict" if resolves_conflicts => return Ok(true),
+        "put" | "delete" | "expire" | "evict" => {}
         _ => return Ok(false),
-    };
-    if let Some(key) = event.parse::<NamedKey>()?.encoded() {
-        keys.insert(key, deleted);
+    }
+    let NamedKey { key, key_b64, version, time_ms } = event.parse()?;
+    if let Some(key) = decode_key(key, key_b64) {
+        keys.insert(key, (resolves_conflicts && event.name == "delete").then_some((time_ms, version)));
     }
     Ok(true)
 }
 
-async fn retry_temporary<T, F>(request: impl Fn() -> F) -> Result<T, ClientError>
+async fn retry_temporary<T, E: MirrorError, F>(request: impl Fn() -> F) -> Result<T, E>
 where
-    F: Future<Output = Result<T, ClientError>>,
+    F: Future<Output = Result<T, E>>,
 {
     loop {
         match request().await {
-            Err(error) if error.is_temporary() => sleep(RETRY_PAUSE).await,
+            Err(error) if error.scope() == MirrorErrorScope::Temporary => {}
             result => return result,
         }
+        sleep(RETRY_PAUSE).await;
     }
 }

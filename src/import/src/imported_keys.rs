@@ -21,7 +21,7 @@ use super::psync::ReplicationPosition;
 use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 
 /// The namespace of the import ledgers, which record the keys that each import wrote.
-const IMPORTS: &str = "imports";
+pub const IMPORTS: &str = "imports";
 /// The first byte of a chunk that adds keys, and of one that removes keys. The namespace, a zero byte and the ids follow.
 const ADD: u8 = b'+';
 const REMOVE: u8 = b'-';

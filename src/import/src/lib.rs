@@ -4,7 +4,8 @@
 //! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
 //! and delete. `--cut-over` finishes such an import.
 //!
-//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer.
+//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. `quorate mirror` uses
+//! [`redis_client`] and [`target_reader`] to copy keys in the other direction.
 
 #![forbid(unsafe_code)]
 
@@ -19,10 +20,10 @@ mod limits;
 mod live_redis;
 mod psync;
 mod rdb;
-mod redis_client;
+pub mod redis_client;
 mod redis_reader;
 mod source;
-mod target_reader;
+pub mod target_reader;
 mod validate;
 
 use std::collections::BTreeSet;
@@ -47,6 +48,7 @@ use tokio::time::Instant;
 
 use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
+pub use self::imported_keys::IMPORTS;
 use self::imported_keys::key_id;
 use self::source::{DatabaseMapping, KeySource, SourceSurvey};
 use self::target_reader::ImportTarget;

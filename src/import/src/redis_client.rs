@@ -1,4 +1,4 @@
-//! A minimal client for the Redis or Valkey server whose keys are imported.
+//! A minimal client for the Redis or Valkey server whose keys are imported, or to which keys are mirrored.
 
 use std::io;
 
@@ -21,10 +21,11 @@ const READ_BYTES: usize = 64 << 10;
 ///
 /// It does not implement `Debug`, because it contains the password.
 #[derive(Clone)]
-pub(crate) struct RedisAddress {
+pub struct RedisAddress {
     host: String,
     port: u16,
-    pub(crate) database: Option<u32>,
+    /// The database that the URL names, if any. A connection does not select it.
+    pub database: Option<u32>,
     user: Option<String>,
     password: Option<String>,
     tls: Option<Dialer>,
@@ -32,11 +33,16 @@ pub(crate) struct RedisAddress {
 
 /// A RESP2 reply from Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RedisReply {
+pub enum RedisReply {
+    /// A simple string or a bulk string.
     Text(Bytes),
+    /// An error, starting with its code.
     Error(String),
+    /// An integer.
     Number(i64),
+    /// A null string or array.
     Nil,
+    /// An array.
     List(Vec<Self>),
 }
 
@@ -44,7 +50,7 @@ trait RedisStream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> RedisStream for T {}
 
 /// A connection to Redis.
-pub(crate) struct RedisConnection {
+pub struct RedisConnection {
     stream: Box<dyn RedisStream>,
     /// Bytes that were received but not yet parsed.
     pub(crate) buffer: BytesMut,
@@ -58,7 +64,10 @@ impl std::fmt::Display for RedisAddress {
 
 impl RedisAddress {
     /// Reads `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
-    pub(crate) fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
+    ///
+    /// # Errors
+    /// If the URL is invalid. The message does not contain the credentials.
+    pub fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
         let wrong =
             |reason: &str| Failure::usage("Invalid Redis URL", format!("{}: {reason}", redact_url(url)));
         let (is_tls, rest) = match (url.strip_prefix("rediss://"), url.strip_prefix("redis://")) {
@@ -99,7 +108,11 @@ impl RedisAddress {
         })
     }
 
-    pub(crate) async fn connect(&self) -> Result<RedisConnection, Failure> {
+    /// Connects and authenticates.
+    ///
+    /// # Errors
+    /// If the server is unreachable, or refuses the credentials.
+    pub async fn connect(&self) -> Result<RedisConnection, Failure> {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::unavailable("The Redis cannot be reached", format!("{self}: {error}"))
         };
@@ -116,7 +129,8 @@ impl RedisAddress {
             let arguments: Vec<&str> =
                 std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
             // A Redis that does not know AUTH repeats the arguments in its error.
-            redis.request(&arguments).await.map_err(|failure| {
+            let replies = redis.pipeline(&[command(&arguments)]).await;
+            only_reply(replies.map_err(|failure| failed(&failure.detail))?).map_err(|failure| {
                 let detail = failure.detail.split(", with args").next().unwrap_or_default();
                 let detail =
                     if password.is_empty() { detail.to_owned() } else { detail.replace(password, MASK) };
@@ -135,8 +149,21 @@ impl RedisConnection {
 
     pub(crate) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
         self.send(commands).await?;
-        let mut replies = Vec::with_capacity(commands.len());
-        for _ in commands {
+        Ok(self.replies(commands.len()).await?)
+    }
+
+    /// Sends `count` commands that are already encoded, and returns their replies.
+    ///
+    /// # Errors
+    /// If the connection breaks, or a reply is malformed.
+    pub async fn pipeline_encoded(&mut self, commands: &[u8], count: usize) -> io::Result<Vec<RedisReply>> {
+        self.write(commands).await?;
+        self.replies(count).await
+    }
+
+    async fn replies(&mut self, count: usize) -> io::Result<Vec<RedisReply>> {
+        let mut replies = Vec::with_capacity(count);
+        for _ in 0..count {
             replies.push(self.reply().await?);
         }
         Ok(replies)
@@ -147,7 +174,13 @@ impl RedisConnection {
         for arguments in commands {
             encode::command(&mut out, arguments);
         }
-        self.stream.write_all(&out).await
+        self.write(&out).await
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes).await?;
+        // TLS may still buffer the end of a large write.
+        self.stream.flush().await
     }
 
     pub(crate) async fn receive(&mut self) -> io::Result<()> {
@@ -245,7 +278,8 @@ pub(crate) fn command(arguments: &[&str]) -> Vec<Bytes> {
     arguments.iter().map(|argument| Bytes::copy_from_slice(argument.as_bytes())).collect()
 }
 
-pub(crate) fn refused_by_redis(error: &str) -> Failure {
+/// Returns the failure for an error reply.
+pub fn refused_by_redis(error: &str) -> Failure {
     let failure = Failure::error("Redis returned an error", error);
     if error.starts_with("WRONGPASS") || error.starts_with("NOAUTH") {
         return failure
@@ -262,12 +296,14 @@ fn only_reply(mut replies: Vec<RedisReply>) -> Result<RedisReply, Failure> {
 }
 
 impl RedisReply {
-    pub(crate) fn strings(&self) -> Option<Vec<Bytes>> {
+    /// Returns the items of an array of strings.
+    pub fn strings(&self) -> Option<Vec<Bytes>> {
         let Self::List(items) = self else { return None };
         items.iter().map(|item| if let Self::Text(text) = item { Some(text.clone()) } else { None }).collect()
     }
 
-    pub(crate) fn text(&self) -> Option<&str> {
+    /// Returns a string that is valid UTF-8.
+    pub fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { std::str::from_utf8(text).ok() } else { None }
     }
 }

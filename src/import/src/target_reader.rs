@@ -1,4 +1,4 @@
-//! Reads from the cluster that an import or a restore writes to.
+//! Reads from the cluster that an import or a restore writes to, or that a mirror copies back to Redis.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::HeaderName;
 use quorate_cli_base::api_client::read_failed;
-use quorate_cli_base::error::{Failure, NAMESPACE_DEFAULT};
+use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_client::{ApiRequest, Client, ClientError, decode_key, encode};
 use quorate_common::api_types::NamespaceView;
 use quorate_http::limits::SCAN_LIMIT_MAX;
@@ -24,8 +24,9 @@ const TOO_LARGE: u64 = 413;
 
 /// The target cluster of an import.
 #[derive(Debug, Clone)]
-pub(crate) struct ImportTarget {
-    pub(crate) client: Client,
+pub struct ImportTarget {
+    /// The client for the cluster.
+    pub client: Client,
 }
 
 /// A scan over the key names of one namespace.
@@ -72,7 +73,10 @@ impl ImportTarget {
     }
 
     /// Returns the namespaces by name and by database number.
-    pub(crate) async fn namespaces(&self) -> Result<BTreeMap<String, NamespaceView>, Failure> {
+    ///
+    /// # Errors
+    /// If the cluster stays unavailable, or the caller lacks `admin`.
+    pub async fn namespaces(&self) -> Result<BTreeMap<String, NamespaceView>, Failure> {
         #[derive(Default, Deserialize)]
         struct Response {
             namespaces: Vec<NamespaceView>,
@@ -92,6 +96,14 @@ impl ImportTarget {
         let namespaces = self.namespaces().await?;
         // A numbered database is not listed until it is used. All of them share the libraries of the first.
         let database = namespaces.get(namespace).map_or(0, |view| view.db);
+        self.database_libraries(database).await
+    }
+
+    /// Returns the code of the function libraries that a database uses.
+    ///
+    /// # Errors
+    /// If the cluster is unavailable, or refuses `FUNCTION DUMP`.
+    pub async fn database_libraries(&self, database: u16) -> Result<Vec<Bytes>, Failure> {
         let commands = json!([["SELECT", database], ["FUNCTION", "DUMP"]]);
         let request = ApiRequest::new(Method::POST, "/v1/redis/pipeline").json(&commands);
         let replies: Vec<Value> = self
@@ -99,7 +111,9 @@ impl ImportTarget {
             .await?
             .unwrap_or_default();
         if let Some(error) = replies.iter().find_map(|reply| reply["error"].as_str()) {
-            return Err(Failure::error("The function libraries of this cluster cannot be read", error));
+            let is_refused = ["ERR", "NOPERM", "NOAUTH"].iter().any(|code| error.starts_with(code));
+            let exit = if is_refused { Exit::Error } else { Exit::Unavailable };
+            return Err(Failure::new(exit, "The function libraries of this cluster cannot be read", error));
         }
         let dump = replies.last().and_then(|reply| BASE64.decode(reply["result"].as_str()?).ok());
         let dump = Bytes::from(dump.ok_or_else(|| unexpected("FUNCTION DUMP returned no payload"))?);

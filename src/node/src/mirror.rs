@@ -34,7 +34,7 @@ use crate::limits::{MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_
 use crate::{Node, Read, ReadOk};
 
 /// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
-const STAMPS: &str = ".mirror";
+pub const STAMPS: &str = ".mirror";
 /// The namespace in which mirrors store their cursors.
 pub const CURSORS: &str = "mirrors";
 

@@ -18,9 +18,9 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, wire};
-use quorate_state::chunk::{Value, ValueWriter, is_last};
+use quorate_state::chunk::{Value, ValueAssembler, ValueWriter, is_last};
 use quorate_state::command::{Content, TxnId};
-use quorate_state::map::{Lookup, ValuePart};
+use quorate_state::map::{Entry, Lookup, ValuePart};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -127,6 +127,47 @@ impl ReceivedPart {
             return Err(DecodeError::Invalid("chunks"));
         }
         Ok(Self { id, sequence, value_bytes, key, state: MirroredState::Entry(rank, entry, time_ms), chunks })
+    }
+}
+
+/// Builds an entry from the parts of a transfer, for a destination that is not a cluster and so cannot stage them.
+#[derive(Debug, Default)]
+pub struct PartAssembler {
+    value: ValueAssembler,
+    /// The entry without its value, and the group time at which it was read.
+    first: Option<(Entry, u64)>,
+}
+
+impl PartAssembler {
+    /// Adds the next part.
+    ///
+    /// # Errors
+    /// If the part is malformed.
+    pub fn push(&mut self, part: Bytes) -> Result<()> {
+        // The only other state that a transfer sends is a deletion.
+        if !is_mirrored_part(&part) {
+            return Ok(());
+        }
+        let ReceivedPart { state, chunks, .. } = ReceivedPart::read(Decoder::new(part)).map_err(malformed)?;
+        if let MirroredState::Entry(_, entry, time_ms) = state {
+            self.first.get_or_insert((entry, time_ms));
+        }
+        for chunk in chunks {
+            self.value.push(&chunk).map_err(malformed)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the entry and the group time at which it was read, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// If the last part is missing.
+    pub fn finish(self) -> Result<Option<(Entry, u64)>> {
+        let Some((entry, time_ms)) = self.first else { return Ok(None) };
+        let mut value = self.value.finish().map_err(malformed)?;
+        // The chunks contain the TTLs of fields instead of their deadlines.
+        value.content.shift_field_deadlines(time_ms.cast_signed());
+        Ok(Some((value.into_entry(&entry), time_ms)))
     }
 }
 
