@@ -45,6 +45,8 @@ const EXAMPLES: &[Example] = &[
     ("Validate a file without writing any key", "quorate import sessions.jsonl -n sessions --dry-run"),
     ("Export a namespace as JSON lines", "quorate export -n sessions > sessions.jsonl"),
     ("Copy the default namespace to a Redis", "quorate export --format redis | redis-cli --pipe"),
+    ("Write all databases as a dump that Redis loads", "quorate export --rdb dump.rdb"),
+    ("Keep a Redis in step, as a way back", "quorate mirror --from 127.0.0.1:7070 --to redis://old.example.com:6379 --replace"),
     ("Mirror a namespace to another cluster", "quorate mirror --from eu.example.com:7070 --to us.example.com:7070 -n sessions"),
     ("Create a full backup", "quorate backup create /var/backups/quorate"),
     ("Back up only the changes since the last full backup", "quorate backup create /var/backups/quorate --incremental"),

@@ -32,6 +32,8 @@ mod online_config;
 mod operation;
 mod process_setup;
 mod rebalance;
+mod redis_commands;
+mod redis_databases;
 #[cfg(test)]
 mod reference_docs;
 mod repair;
@@ -90,12 +92,12 @@ enum Subcommands {
     Bigkeys(key_stats::ReportArgs),
     /// Print changes to keys until interrupted
     Watch(watch::WatchArgs),
-    /// Continuously mirror keys to another cluster or to Kafka
+    /// Continuously mirror keys to another cluster, to Redis or to Kafka
     Mirror(mirror::MirrorArgs),
     /// Back up and restore all keys, using a directory or an S3 bucket
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Export a point-in-time copy of a namespace as JSON lines or Redis commands
+    /// Export a point-in-time copy of keys as JSON lines, Redis commands or a Redis dump
     Export(export::ExportArgs),
     /// Import keys from a Redis dump, a running Redis, another cluster, or JSON lines
     Import(quorate_import::ImportArgs),

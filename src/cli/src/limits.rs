@@ -17,10 +17,22 @@ pub const NODE_STOP_RESERVE: Duration = Duration::from_secs(4);
 pub const BLOCKED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the files of certificates and keys are checked for changes.
 pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(5);
-/// The largest collection that an export writes as one `RESTORE` command, in bytes.
+/// The largest collection that an export or a mirror to Redis writes as one `RESTORE` command, in bytes.
 pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
-/// The bytes of elements after which an export of a larger collection begins the next command.
+/// The bytes of elements after which the next command for a larger collection begins.
 pub const EXPORT_COMMAND_BYTES: usize = 256 << 10;
+/// The bytes of commands after which a mirror waits for the replies of Redis.
+pub const MIRROR_PIPELINE_BYTES: usize = 4 << 20;
+/// The `COUNT` with which a mirror scans the keys of Redis.
+pub const MIRROR_SCAN_KEYS: usize = 500;
+/// How long a mirror waits for a connection to Redis.
+pub const MIRROR_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a mirror waits for the replies to one pipeline before it reconnects to Redis.
+pub const MIRROR_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a mirror to Redis looks for new databases and changed function libraries.
+pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a mirror to Redis checks whether it has caught up.
+pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The default of `--memory-max` is the container's memory limit divided by this number. The rest is for snapshots,
 /// client buffers and the allocator.
 pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;

@@ -298,6 +298,33 @@ async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lacks() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let path = dir.path().join("dump.rdb");
+    let dump = path.to_str().unwrap();
+    let mut redis = fill(&cluster).await;
+    let library = "#!lua name=library\nredis.register_function('answer', function() return 42 end)";
+    redis.call_args(&["FUNCTION", "LOAD", library]).await;
+    let expected = exported(&cluster);
+    let without_field_ttls = run(&cluster, &["export", "--rdb"], b"").stdout;
+    assert!(without_field_ttls.starts_with(b"REDIS0010"));
+    redis.call("select 3").await;
+    assert_eq!(redis.call("hsetex fields ex 5000 fields 1 f v").await, ":1");
+    let refused = String::from_utf8(run(&cluster, &["export", "--rdb", dump], b"").stderr).unwrap();
+    assert!(refused.contains("\"fields\" in database 3") && !path.exists(), "{refused}");
+    for (server, magic) in [("redis-7.4", b"REDIS0012"), ("valkey-9", b"VALKEY080")] {
+        text(&cluster, &["export", "--rdb", dump, "--rdb-for", server], b"");
+        assert!(fs::read(&path).unwrap().starts_with(magic));
+        redis.call("flushall").await;
+        redis.call("function flush").await;
+        text(&cluster, &["import", dump], b"");
+        assert_eq!(exported(&cluster), expected);
+        assert!(redis.call("httl fields fields 1 f").await.len() == "[:5000]".len());
+        assert_eq!(redis.call("fcall answer 0").await, ":42");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn export_round_trips_as_json_and_as_commands() {
     let cluster = Cluster::single().await;
     let mut redis = fill(&cluster).await;

@@ -1,9 +1,16 @@
-//! Two clusters that mirror each other.
+//! Two clusters that mirror each other, and mirrors to other destinations. `cluster-tests/compat/mirror` has a real Redis.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_client::{Client, Mirror, Put};
+use bytes::Bytes;
+use quorate_client::{
+    Client, ClientError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, Put, StateParts,
+};
+use quorate_node::{MirroredState, PartAssembler, decode_states};
+use quorate_util::clock;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::support::{Cluster, Redis, eventually};
@@ -192,4 +199,94 @@ async fn rejected_key_is_reported_and_does_not_stop_the_others() {
     from.put("other", "1").await.unwrap();
     pair.agree("other", Some("1")).await;
     assert!(!task.is_finished());
+}
+
+/// A destination without conflict resolution, which keeps the length of each value.
+#[derive(Clone)]
+struct ExactCopy {
+    lengths: Arc<Mutex<BTreeMap<Bytes, u64>>>,
+    /// Gets a permit when a large value has been read from the source.
+    large_read: Arc<Semaphore>,
+    /// Large values are written only after this is closed.
+    large_delay: Arc<Semaphore>,
+}
+
+impl ExactCopy {
+    fn new() -> Self {
+        let [large_read, large_delay] = [0, 0].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { lengths: Arc::default(), large_read, large_delay }
+    }
+
+    fn set(&self, key: Bytes, length: Option<u64>) {
+        let mut lengths = self.lengths.lock().unwrap();
+        match length {
+            Some(length) => lengths.insert(key, length),
+            None => lengths.remove(&key),
+        };
+    }
+
+    fn length(&self, key: &str) -> Option<u64> {
+        self.lengths.lock().unwrap().get(key.as_bytes()).copied()
+    }
+}
+
+impl MirrorDestination for ExactCopy {
+    type Error = ClientError;
+
+    const RESOLVES_CONFLICTS: bool = false;
+
+    async fn keys(&self, _: &str, _: Option<&str>) -> Result<KeysPage, ClientError> {
+        Ok(KeysPage { keys: self.lengths.lock().unwrap().keys().cloned().collect(), cursor: None })
+    }
+
+    async fn merge(&self, states: &KeyStates) -> Result<MergedStates, ClientError> {
+        for key in &states.keys {
+            self.set(key.clone(), None);
+        }
+        for (key, state) in decode_states(states.encoded.clone()).unwrap() {
+            self.set(key, if let MirroredState::Entry(_, entry, _) = state { Some(entry.len) } else { None });
+        }
+        Ok(MergedStates::default())
+    }
+
+    async fn merge_parts(&self, mut parts: StateParts) -> Result<MergedStates, ClientError> {
+        let mut assembler = PartAssembler::default();
+        while let Some(part) = parts.next_part().await? {
+            assembler.push(part).unwrap();
+        }
+        self.large_read.add_permits(1);
+        self.large_delay.acquire().await.unwrap_err();
+        self.set(parts.key, assembler.finish().unwrap().map(|(entry, _)| entry.len));
+        Ok(MergedStates::default())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_transfer_does_not_overwrite_a_newer_state_in_an_exact_copy() {
+    let cluster = Cluster::single().await;
+    let from = Client::connect([cluster.servers[0].http.to_string()]).unwrap();
+    let copy = ExactCopy::new();
+    copy.set("outdated".into(), Some(1));
+    from.put("key", "x".repeat(300_000).as_str()).await.unwrap();
+    let mirror = Mirror::with_destination(from.clone(), copy.clone(), "");
+    let stats = mirror.stats().clone();
+    tokio::spawn(async move { mirror.run().await.unwrap() });
+    copy.large_read.acquire().await.unwrap().forget();
+    from.put("key", "new").await.unwrap();
+    from.put("{key}later", "1").await.unwrap();
+    let written_ns = clock::boot_ns();
+    eventually("other keys pass the transfer", async || copy.length("{key}later")).await;
+    assert!(!stats.has_mirrored_until(written_ns));
+    copy.large_delay.close();
+    eventually("the mirror has caught up", async || stats.has_mirrored_until(written_ns).then_some(())).await;
+    assert_eq!((copy.length("key"), copy.length("outdated")), (Some(3), None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirror_refuses_the_redis_port_of_a_node() {
+    let cluster = Cluster::single().await;
+    let (from, to) = (cluster.servers[0].http.to_string(), format!("redis://{}", cluster.servers[0].resp));
+    let output = crate::backup::run(&cluster, &["mirror", "--from", &from, "--to", &to, "--replace"], b"");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains("is a Quorate node"), "{printed}");
 }

@@ -32,6 +32,8 @@ async fn urls_are_never_printed_with_their_credentials() {
         "mirror --from http://USER@localhost:1 --to localhost:1",
         "mirror --from localhost:1 --to http://USER@localhost:1",
         "mirror --from localhost:1 --to kafka://USER@localhost:1/topic",
+        "mirror --from localhost:1 --to redis://USER@localhost:1",
+        "mirror --from localhost:1 --to rediss://USER@localhost:1/x",
         "backup list s3://USER@bucket/path",
         "backup list https://USER@localhost/path",
         "backup schedule s3://USER@bucket/path --every 1h --keep 1d",

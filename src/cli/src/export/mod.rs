@@ -1,19 +1,21 @@
-//! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
+//! `quorate export`: writes a point-in-time copy of keys, for use by other tools.
+
+mod rdb;
 
 use std::fs::{File, Permissions};
 use std::io;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_cli_base::api_client::read_failed;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
-use quorate_cli_base::output::warn;
+use quorate_cli_base::output::{Output, warn};
 use quorate_cli_base::progress;
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_client::ApiRequest;
@@ -22,12 +24,15 @@ use quorate_commands::protocol::encode;
 use quorate_common::error::Error;
 use quorate_http::write_exported;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader};
-use quorate_state::collection::Collection;
-use quorate_state::command::Content;
-use quorate_state::map::{CopiedKey, Entry};
-use quorate_state::rdb::RdbValue;
+use quorate_state::map::CopiedKey;
+use tempfile::NamedTempFile;
 
-use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
+use self::rdb::{RdbExport, RdbServer};
+use crate::redis_commands::replace_key;
+use crate::redis_databases::DatabaseSelection;
+
+/// The file name that means stdout.
+const STDOUT: &str = "-";
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -44,64 +49,109 @@ pub(crate) struct ExportArgs {
     /// Export only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Namespace to export
-    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
-    ns: String,
+    /// Namespace to export [default: `default`; with --rdb, all databases below 1024]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
+    ns: Option<String>,
     /// Export format
     #[arg(long, value_enum, default_value_t)]
     format: ExportFormat,
+    /// Write a dump that Redis or Valkey loads, with the function libraries, to FILE or to stdout
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = STDOUT, conflicts_with = "format")]
+    rdb: Option<PathBuf>,
+    /// Oldest server that has to load the dump; the formats differ only in hash field TTLs
+    #[arg(long, value_name = "SERVER", value_enum, default_value_t, requires = "rdb")]
+    rdb_for: RdbServer,
 }
 
-/// Writes the keys to stdout, in no particular order.
+/// Encodes the keys of a backup stream.
+enum Encoder {
+    /// Text for the keys of one namespace.
+    Text(ExportFormat, NamespaceId),
+    Rdb(RdbExport),
+}
+
+/// Writes the keys, in no particular order.
 pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(), Failure> {
-    if let Err(error) = make_stdout_private() {
-        warn(&format!("other users may be able to read the export: {error}"));
+    let Some(path) = args.rdb.as_deref().filter(|path| *path != Path::new(STDOUT)) else {
+        if args.rdb.is_some() && io::stdout().is_terminal() {
+            return Err(Failure::usage("A dump cannot be shown on a terminal", "")
+                .hint("name a file: --rdb dump.rdb"));
+        }
+        if let Err(error) = make_stdout_private() {
+            warn(&format!("other users may be able to read the export: {error}"));
+        }
+        return export(&mut session, &args, write_to_stdout).await;
+    };
+    let failed = |error: io::Error| {
+        Failure::error("The dump cannot be written", format!("{}: {error}", path.display()))
+    };
+    // Renaming the finished dump would replace a device or a link, instead of writing to it.
+    if path.symlink_metadata().is_ok_and(|meta| !meta.is_file()) {
+        let detail = format!("{} is not a regular file", path.display());
+        return Err(Failure::usage("Invalid --rdb", detail).hint("omit the name, and redirect stdout"));
     }
+    // A failed export must not replace an earlier dump.
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(failed)?;
+    export(&mut session, &args, |_, bytes| file.write_all(bytes)).await?;
+    file.as_file().sync_all().map_err(failed)?;
+    file.persist(path).map(drop).map_err(|error| failed(error.error))
+}
+
+async fn export(
+    session: &mut ApiSession,
+    args: &ExportArgs,
+    mut write: impl FnMut(&mut Output, &[u8]) -> io::Result<()>,
+) -> Result<(), Failure> {
     // The stream contains all namespaces, so progress counts the keys that are scanned, not those that match.
     let progress = Progress::start(session.output.format, "scanning", Unit::Keys);
-    let shares_terminal = io::stdout().is_terminal();
     let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     let response = session.client.inner().open(&request).await;
     let mut response = response.map_err(read_failed)?;
-    let (mut reader, mut namespace) = (BackupReader::default(), None);
+    let (mut reader, mut encoder) = (BackupReader::default(), None);
     let mut pages = PageReader::default();
     let broken = |reason: String| Failure::unavailable("The export was interrupted", reason);
     while let Some(chunk) = response.frame().await {
         let chunk = chunk.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
         reader.push(&chunk);
         while let Some(frame) = reader.next_frame().map_err(|error| broken(error.to_string()))? {
+            let mut out = Vec::new();
             match frame {
                 BackupFrame::Head(head) => {
                     let head: BackupHead = parse(&head)?;
                     progress.counter.set_total(head.stored_keys);
-                    namespace = Some(namespace_id(&args.ns, &head)?);
+                    encoder = Some(Encoder::start(&mut out, args, &head)?);
                 }
                 BackupFrame::Page(page) => {
-                    let mut out = Vec::with_capacity(page.len());
                     for record in pages.read(&page).map_err(|error| broken(error.to_string()))? {
                         progress.counter.add(1);
                         if let BackupRecord::Key(BackupKey { copied, .. }) = record
-                            && Some(copied.key.namespace()) == namespace
                             && copied.key.user_key().starts_with(args.prefix.as_bytes())
+                            && let Some(encoder) = &mut encoder
                         {
-                            write(&mut out, args.format, copied)?;
+                            encoder.put(&mut out, copied)?;
                         }
                     }
-                    if shares_terminal {
-                        progress::suspend(|| session.output.bytes(&out))?;
-                    } else {
-                        session.output.bytes(&out)?;
-                    }
-                    if session.output.closed {
-                        return Ok(());
-                    }
                 }
-                BackupFrame::End(_) => return pages.finish().map_err(|error| broken(error.to_string())),
+                BackupFrame::End(_) => {
+                    pages.finish().map_err(|error| broken(error.to_string()))?;
+                    if let Some(Encoder::Rdb(rdb)) = encoder {
+                        rdb.finish(&mut out);
+                    }
+                    return Ok(write(&mut session.output, &out)?);
+                }
                 BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),
+            }
+            write(&mut session.output, &out)?;
+            if session.output.closed {
+                return Ok(());
             }
         }
     }
     Err(broken("the cluster ended the connection".into()))
+}
+
+fn write_to_stdout(output: &mut Output, bytes: &[u8]) -> io::Result<()> {
+    if io::stdout().is_terminal() { progress::suspend(|| output.bytes(bytes)) } else { output.bytes(bytes) }
 }
 
 /// If stdout is an empty file, lets only its owner read it. The shell creates it with the user's umask.
@@ -124,106 +174,32 @@ fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
     named.or_else(number).ok_or_else(|| Failure::new(Exit::NotFound, "There is no such namespace", name))
 }
 
-fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(), Failure> {
-    let damaged =
-        |error: &dyn std::fmt::Display| Failure::error("A stored value is corrupt", error.to_string());
-    let Some(entry) = copied.entry else { return Ok(()) };
-    let entry = entry.decompressed().map_err(|error| damaged(&error))?;
-    match format {
-        ExportFormat::Json => {
-            write_exported(out, copied.key.user_key(), &entry).map_err(|error| damaged(&error))?;
-            out.push(b'\n');
+impl Encoder {
+    fn start(out: &mut Vec<u8>, args: &ExportArgs, head: &BackupHead) -> Result<Self, Failure> {
+        let namespace = args.ns.as_deref().map(|name| namespace_id(name, head)).transpose()?;
+        if args.rdb.is_none() {
+            return Ok(Self::Text(args.format, namespace.unwrap_or(DEFAULT_NAMESPACE)));
         }
-        ExportFormat::Redis => put_command(out, copied.key.user_key(), entry),
+        let selection = namespace.map_or(DatabaseSelection::Numbered, |id| DatabaseSelection::one(id, None));
+        RdbExport::start(out, args.rdb_for, selection, head).map(Self::Rdb)
     }
-    Ok(())
-}
 
-fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
-    let deadline = entry.deadline.map(|deadline| deadline.to_string());
-    if let Content::Collection(collection) = &entry.content
-        && entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX
-        && put_elements(out, key, collection)
-    {
-        if let Some(deadline) = deadline {
-            encode::command(out, &[b"PEXPIREAT".as_slice(), key, deadline.as_bytes()]);
-        }
-        return;
-    }
-    let dumped = match entry.content {
-        Content::Collection(collection) => Bytes::from(RdbValue::Collection(collection).dump()),
-        _ => {
-            let until = deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline.as_bytes()]);
-            let arguments: Vec<&[u8]> = [b"SET", key, &entry.value].into_iter().chain(until).collect();
-            return encode::command(out, &arguments);
-        }
-    };
-    let deadline = deadline.unwrap_or_else(|| "0".to_owned());
-    encode::command(out, &[b"RESTORE".as_slice(), key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
-}
-
-/// Appends commands of limited size that rebuild a collection, because servers limit the size of a `RESTORE` payload.
-/// Returns `false` for a stream, whose consumer groups only `RESTORE` preserves exactly.
-fn put_elements(out: &mut Vec<u8>, key: &[u8], collection: &Collection) -> bool {
-    match collection {
-        Collection::List(list) => put_batches(out, b"RPUSH", key, list.iter().map(|element| [element])),
-        Collection::Set(set) => put_batches(out, b"SADD", key, set.iter().map(|(member, _)| [member])),
-        Collection::Hash(hash) => {
-            put_batches(out, b"HSET", key, hash.iter().map(|(field, value)| [field, value]));
-            for (field, _) in hash.iter() {
-                if let Some(deadline) = hash.deadline(field).map(|deadline| deadline.to_string()) {
-                    encode::command(
-                        out,
-                        &[b"HPEXPIREAT".as_slice(), key, deadline.as_bytes(), b"FIELDS", b"1", field],
-                    );
-                }
+    fn put(&mut self, out: &mut Vec<u8>, CopiedKey { key, entry, .. }: CopiedKey) -> Result<(), Failure> {
+        let damaged =
+            |error: &dyn std::fmt::Display| Failure::error("A stored value is corrupt", error.to_string());
+        let is_left_out = matches!(self, Self::Text(_, namespace) if *namespace != key.namespace());
+        let Some(entry) = entry.filter(|_| !is_left_out) else { return Ok(()) };
+        let entry = entry.decompressed().map_err(|error| damaged(&error))?;
+        match self {
+            Self::Text(ExportFormat::Json, _) => {
+                write_exported(out, key.user_key(), &entry).map_err(|error| damaged(&error))?;
+                out.push(b'\n');
             }
+            Self::Text(ExportFormat::Redis, _) => {
+                replace_key(key.user_key(), entry, true, &mut |arguments| encode::command(out, arguments));
+            }
+            Self::Rdb(rdb) => rdb.put(out, &key, entry)?,
         }
-        Collection::SortedSet(set) => {
-            let pairs =
-                set.iter().map(|(score, member)| [format!("{score:?}").into_bytes(), member.to_vec()]);
-            put_batches(out, b"ZADD", key, pairs);
-        }
-        Collection::Stream(_) => return false,
-    }
-    true
-}
-
-fn put_batches<T: AsRef<[u8]>, const N: usize>(
-    out: &mut Vec<u8>,
-    command: &[u8],
-    key: &[u8],
-    elements: impl Iterator<Item = [T; N]>,
-) {
-    encode::command(out, &[b"DEL".as_slice(), key]);
-    let mut elements = elements.peekable();
-    while elements.peek().is_some() {
-        let mut batch: Vec<T> = Vec::new();
-        let mut bytes = 0;
-        while bytes < EXPORT_COMMAND_BYTES
-            && let Some(element) = elements.next()
-        {
-            // The framing counts too, or a command could contain any number of empty elements.
-            bytes += element.iter().map(|part| part.as_ref().len() + "$0\r\n\r\n".len()).sum::<usize>();
-            batch.extend(element);
-        }
-        let mut arguments = vec![command, key];
-        arguments.extend(batch.iter().map(|part| part.as_ref()));
-        encode::command(out, &arguments);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_collection_is_exported_in_several_commands() {
-        let list = Collection::List((0..5).map(|_| vec![b'x'; EXPORT_COMMAND_BYTES / 2]).collect());
-        let mut out = Vec::new();
-        assert!(put_elements(&mut out, b"k", &list));
-        let text = String::from_utf8(out).unwrap();
-        assert!(text.starts_with("*2\r\n$3\r\nDEL\r\n"));
-        assert_eq!((text.matches("RPUSH").count(), text.matches("\nx").count()), (3, 5));
+        Ok(())
     }
 }

@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
-use super::SHOWN_KEY_BYTES;
+use crate::redis_commands::shown_key;
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor.
@@ -211,8 +211,7 @@ async fn produce_large(partition: &PartitionClient, record: Record) -> rskafka::
 }
 
 fn warn_without_value(record: &Record, reason: &str) {
-    let key = record.key.as_deref().unwrap_or_default();
-    let shown = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
+    let shown = shown_key(record.key.as_deref().unwrap_or_default());
     warn(&format!("Key \"{shown}\" is written without its value: {reason}"));
 }
 

@@ -1,0 +1,114 @@
+//! The Redis commands that replace a key with an entry, for `quorate export` and `quorate mirror`.
+//!
+//! The commands of a key may be repeated from the first one, whatever state an interruption has left.
+
+use std::fmt::Display;
+
+use quorate_state::collection::Collection;
+use quorate_state::command::Content;
+use quorate_state::map::Entry;
+use quorate_state::rdb::RdbValue;
+
+use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
+
+/// The length up to which a message quotes a key, in bytes.
+const SHOWN_KEY_BYTES: usize = 100;
+
+/// Returns the start of a key, escaped for a message.
+pub(crate) fn shown_key(key: &[u8]) -> impl Display {
+    key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii()
+}
+
+/// Passes each command to `emit`. The entry must be decompressed, and its deadlines in Unix time. Without `has_field_ttls`,
+/// the fields of a hash do not expire.
+pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
+    let deadline = entry.deadline.map(|deadline| deadline.to_string());
+    // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with field TTLs.
+    if let Content::Collection(collection) = &entry.content
+        && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_deadline().is_some())
+        && add_elements(key, collection, has_field_ttls, emit)
+    {
+        if let Some(deadline) = deadline {
+            emit(&[b"PEXPIREAT", key, deadline.as_bytes()]);
+        }
+        return;
+    }
+    match (entry.content, deadline) {
+        (Content::Collection(collection), deadline) => {
+            let dump = RdbValue::Collection(collection).dump();
+            let deadline = deadline.as_deref().unwrap_or("0");
+            emit(&[b"RESTORE", key, deadline.as_bytes(), &dump, b"REPLACE", b"ABSTTL"]);
+        }
+        (_, Some(deadline)) => emit(&[b"SET", key, &entry.value, b"PXAT", deadline.as_bytes()]),
+        (_, None) => emit(&[b"SET", key, &entry.value]),
+    }
+}
+
+/// Emits commands of limited size that rebuild a collection. Returns `false` for a stream, whose consumer groups only `RESTORE`
+/// preserves exactly.
+fn add_elements(
+    key: &[u8],
+    collection: &Collection,
+    has_field_ttls: bool,
+    emit: &mut impl FnMut(&[&[u8]]),
+) -> bool {
+    match collection {
+        Collection::List(list) => add_batches(b"RPUSH", key, list.iter().map(|element| [element]), emit),
+        Collection::Set(set) => add_batches(b"SADD", key, set.iter().map(|(member, _)| [member]), emit),
+        Collection::Hash(hash) => {
+            add_batches(b"HSET", key, hash.iter().map(|(field, value)| [field, value]), emit);
+            for (field, _) in hash.iter().filter(|_| has_field_ttls) {
+                if let Some(deadline) = hash.deadline(field).map(|deadline| deadline.to_string()) {
+                    emit(&[b"HPEXPIREAT", key, deadline.as_bytes(), b"FIELDS", b"1", field]);
+                }
+            }
+        }
+        Collection::SortedSet(set) => {
+            let pairs =
+                set.iter().map(|(score, member)| [format!("{score:?}").into_bytes(), member.to_vec()]);
+            add_batches(b"ZADD", key, pairs, emit);
+        }
+        Collection::Stream(_) => return false,
+    }
+    true
+}
+
+fn add_batches<T: AsRef<[u8]>, const N: usize>(
+    command: &[u8],
+    key: &[u8],
+    elements: impl Iterator<Item = [T; N]>,
+    emit: &mut impl FnMut(&[&[u8]]),
+) {
+    emit(&[b"DEL", key]);
+    let mut elements = elements.peekable();
+    while elements.peek().is_some() {
+        let mut batch: Vec<T> = Vec::new();
+        let mut bytes = 0;
+        while bytes < EXPORT_COMMAND_BYTES
+            && let Some(element) = elements.next()
+        {
+            // The framing counts too, or a command could contain any number of empty elements.
+            bytes += element.iter().map(|part| part.as_ref().len() + "$0\r\n\r\n".len()).sum::<usize>();
+            batch.extend(element);
+        }
+        let mut arguments = vec![command, key];
+        arguments.extend(batch.iter().map(|part| part.as_ref()));
+        emit(&arguments);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_collection_is_rebuilt_by_several_commands() {
+        let list = Collection::List((0..5).map(|_| vec![b'x'; EXPORT_COMMAND_BYTES / 2]).collect());
+        let mut commands = Vec::new();
+        let mut emit = |arguments: &[&[u8]]| {
+            commands.push(format!("{} {}", arguments[0].escape_ascii(), arguments.len() - 2));
+        };
+        assert!(add_elements(b"k", &list, true, &mut emit));
+        assert_eq!(commands, ["DEL 0", "RPUSH 2", "RPUSH 2", "RPUSH 1"]);
+    }
+}
