@@ -102,7 +102,7 @@ impl Deref for Caller {
 }
 
 impl Caller {
-    /// Returns a caller with this user that no authenticator has checked, for tests.
+    /// Returns a caller that stays valid whatever the registry says, for commands that the node itself issues.
     pub fn unchecked(user: User) -> Self {
         Self(Arc::new(SignIn { user: Arc::new(user), generation: 0, basis: Basis::Root }))
     }

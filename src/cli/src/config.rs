@@ -12,23 +12,32 @@ use quorate_cli_base::api_client::unusable_tls_files;
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output, warn};
 use quorate_cli_base::text_format::Table;
-use quorate_common::config::load::{Origin, RawSetting, load_with_origins, variable_warning};
+use quorate_common::config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
 use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
-use quorate_common::config::units::format_size;
+use quorate_common::config::units::{duration, format_size};
 use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
 use crate::cgroup;
 use crate::limits::CONTAINER_MEMORY_DIVISOR;
+use crate::redis_config::{self, FromRedisArgs, Translation};
+
+const CONFIG_VARIABLE: &str = "QUORATE_CONFIG";
 
 /// Where the settings of a node come from, besides the environment.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sources {
     /// Configuration file (TOML); each flag below is also a key in it
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
+    #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
     config: Option<PathBuf>,
+    /// Configuration file of Redis or Valkey; it also selects Redis's defaults, and all other sources override it
+    #[arg(long, value_name = "FILE", env = "QUORATE_REDIS_CONFIG")]
+    redis_config: Option<PathBuf>,
+    /// The arguments of the binary, if it was invoked as `redis-server`.
+    #[arg(skip)]
+    redis_arguments: Option<Vec<String>>,
     #[command(flatten)]
     flags: Flags,
 }
@@ -41,15 +50,31 @@ pub(crate) enum ConfigCommand {
     Validate(Sources),
     /// Show the settings with which a node would start, and their sources; `--output raw` writes a configuration file
     Dump(Sources),
+    /// Print the configuration file that is equivalent to a redis.conf and Redis's flags, including their passwords
+    FromRedis(FromRedisArgs),
 }
 
 impl Sources {
-    /// Returns the settings, and where each value came from.
+    /// Returns the sources of a binary that was invoked as `redis-server` with these arguments.
+    pub(crate) fn of_redis_server(arguments: Vec<String>) -> Self {
+        let config = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        Self { config, redis_config: None, redis_arguments: Some(arguments), flags: Flags::default() }
+    }
+
+    /// Reads Redis's configuration. The result is empty if the node is given none.
+    pub(crate) fn redis(&self) -> Result<Translation, Failure> {
+        if self.redis_config.is_none() && self.redis_arguments.is_none() {
+            return Ok(Translation::default());
+        }
+        redis_config::read(self.redis_config.as_deref(), self.redis_arguments.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the settings, and where each value came from. `redis` is the result of [`Self::redis`].
     ///
     /// # Errors
     /// Fails with exit code 2 if a node could not run with these settings.
-    pub(crate) fn settings(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
-        let (mut settings, given) = self.read()?;
+    pub(crate) fn settings(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
+        let (mut settings, given) = self.read(redis)?;
         let is_given = |name: &str| given.iter().any(|raw| raw.name == name && raw.origin != Origin::Default);
         let stored =
             if is_given("id") { Ok(None) } else { quorate_node::stored_node(&settings.node.data_dir) };
@@ -61,10 +86,10 @@ impl Sources {
         }
     }
 
-    fn read(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
+    fn read(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let env = |name: &str| std::env::var(name).ok();
         let (mut settings, mut all) =
-            load_with_origins(self.config.as_deref(), env, |name| self.flags.get(name))
+            load_with_origins(&redis.settings, self.config.as_deref(), env, |name| self.flags.get(name))
                 .map_err(|error| invalid_config(error.to_string()))?;
         if let Some(raw) =
             all.iter_mut().find(|raw| raw.name == "memory-max" && raw.origin == Origin::Default)
@@ -90,13 +115,17 @@ pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
     Security::load(&settings.node).map_err(unusable_tls_files)
 }
 
-fn invalid_config(detail: String) -> Failure {
+pub(crate) fn invalid_config(detail: String) -> Failure {
     Failure::usage("Invalid configuration", detail)
 }
 
 pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Failure> {
     environment_warnings().iter().for_each(|warning| warn(warning));
-    let (settings, _) = sources.settings()?;
+    let redis = sources.redis()?;
+    for warning in &redis.warnings {
+        warn(warning);
+    }
+    let (settings, _) = sources.settings(&redis)?;
     security(&settings)?;
     Ok(output.line(&valid(output.format, settings.node.id))?)
 }
@@ -104,7 +133,7 @@ pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Fail
 /// Also shows inconsistent settings, because the user needs them to fix the error.
 pub(crate) fn show_own(sources: &Sources, mut output: Output) -> Result<(), Failure> {
     environment_warnings().iter().for_each(|warning| warn(warning));
-    Ok(output.line(&dump(output.format, &sources.read()?.1))?)
+    Ok(output.line(&dump(output.format, &sources.read(&sources.redis()?)?.1))?)
 }
 
 fn valid(format: Format, id: u64) -> String {
@@ -122,7 +151,7 @@ fn dump(format: Format, all: &[RawSetting]) -> String {
                 |g: &RawSetting| json!({ "name": g.name, "value": g.text, "from": g.origin.to_string() });
             json!({ "settings": all.iter().map(row).collect::<Vec<_>>() }).to_string()
         }
-        Format::Raw => all.iter().filter_map(as_toml).collect(),
+        Format::Raw => all.iter().filter_map(|given| placeholder(given).or_else(|| as_toml(given))).collect(),
         Format::Table => {
             let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
             for given in all {
@@ -134,8 +163,15 @@ fn dump(format: Format, all: &[RawSetting]) -> String {
     }
 }
 
+/// Returns the line for a hidden secret. It is invalid TOML, because a node must not start without that secret.
+fn placeholder(given: &RawSetting) -> Option<String> {
+    let is_secret = SETTINGS.iter().any(|setting| setting.name == given.name && setting.is_secret());
+    (is_secret && given.text.as_deref() == Some(HIDDEN))
+        .then(|| format!("{} = {HIDDEN}  # Insert the value, in quotes.\n", given.name))
+}
+
 /// Returns a line of a configuration file. The file accepts every value as text.
-fn as_toml(given: &RawSetting) -> Option<String> {
+pub(crate) fn as_toml(given: &RawSetting) -> Option<String> {
     let value = toml::Value::String(given.text.clone()?);
     Some(format!("{} = {value}\n", given.name))
 }
@@ -161,9 +197,9 @@ impl FromArgMatches for Flags {
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
         for setting in SETTINGS {
-            if let Some(text) = matches.get_one::<String>(setting.name) {
+            if let Some(text) = matches.get_raw(setting.name).and_then(|mut values| values.next()) {
                 self.0.retain(|(name, _)| *name != setting.name);
-                self.0.push((setting.name, text.clone()));
+                self.0.push((setting.name, text.to_string_lossy().into_owned()));
             }
         }
         Ok(())
@@ -187,6 +223,8 @@ fn flag(setting: &'static Setting) -> Arg {
     let arg = arg.visible_aliases(setting.redis_name());
     // A boolean flag given without a value means yes.
     let arg = if setting.value == YES_NO { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
+    // clap also stores this value in the global flag of the same name, so their types must match.
+    let arg = if setting.name == "timeout" { arg.value_parser(duration) } else { arg };
     if setting.name == "seeds" { arg.visible_alias("join") } else { arg }
 }
 
@@ -218,6 +256,17 @@ advertise-http  -      default
     }
 
     #[test]
+    fn dump_shows_no_secret_and_cannot_start_a_node_without_it() {
+        let flag = |name: &str| (name == "requirepass").then(|| "hunter2".to_owned());
+        let (_, given) = load_with_origins(&[], None, |_| None, flag).unwrap();
+        for format in [Format::Table, Format::Json, Format::Raw] {
+            let text = dump(format, &given);
+            assert!(text.contains(HIDDEN) && !text.contains("hunter2"), "{text}");
+        }
+        assert!(dump(Format::Raw, &given).parse::<toml::Table>().is_err());
+    }
+
+    #[test]
     fn raw_dump_round_trips_as_config_file() {
         let flag = |name: &str| match name {
             "id" => Some("7".to_owned()),
@@ -225,10 +274,10 @@ advertise-http  -      default
             "memory-max" => Some("1GiB".to_owned()),
             _ => None,
         };
-        let (settings, given) = load_with_origins(None, |_| None, flag).unwrap();
+        let (settings, given) = load_with_origins(&[], None, |_| None, flag).unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), dump(Format::Raw, &given)).unwrap();
-        let (again, from_file) = load_with_origins(Some(file.path()), |_| None, |_| None).unwrap();
+        let (again, from_file) = load_with_origins(&[], Some(file.path()), |_| None, |_| None).unwrap();
         assert_eq!(again, settings);
         assert_eq!(from_file.len(), SETTINGS.len());
         let id = from_file.iter().find(|given| given.name == "id").unwrap();

@@ -21,6 +21,7 @@ const LOCAL: &[&str] = &[
     "demo",
     "config validate",
     "config dump",
+    "config from-redis",
     "plan",
     "tls",
     "repair",
@@ -47,7 +48,10 @@ pub(crate) fn command() -> Command {
         let name = command.get_name().to_owned();
         let shows_output = !FIXED_FORMAT.contains(&name.as_str());
         // clap does not propagate a global flag to a command that defines it, so these copies take its place.
-        let copies = globals.iter().map(|arg| arg.clone().hide(!(shows_output && arg.get_id() == "output")));
+        // `serve` has its own --timeout.
+        let is_free = |arg: &&Arg| command.get_arguments().all(|own| own.get_id() != arg.get_id());
+        let copy = |arg: &Arg| arg.clone().hide(!(shows_output && arg.get_id() == "output"));
+        let copies: Vec<Arg> = globals.iter().filter(is_free).map(copy).collect();
         with_examples(command.args(copies), &name)
     })
 }

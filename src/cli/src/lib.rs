@@ -33,6 +33,7 @@ mod operation;
 mod process_setup;
 mod rebalance;
 mod redis_commands;
+mod redis_config;
 mod redis_databases;
 #[cfg(test)]
 mod reference_docs;
@@ -158,9 +159,13 @@ enum Subcommands {
 
 /// Runs the program with the process's arguments and environment.
 pub fn main() -> ExitCode {
-    let (format, result) = match usage::parse() {
-        Ok(cli) => (cli.global.output, run(cli)),
-        Err(failure) => (Format::Json, Err(failure)),
+    let (format, result) = if redis_config::is_invoked_as_server() {
+        (Format::Table, redis_config::run_server())
+    } else {
+        match usage::parse() {
+            Ok(cli) => (cli.global.output, run(cli)),
+            Err(failure) => (Format::Json, Err(failure)),
+        }
     };
     let Err(failure) = result else { return Exit::Done.into() };
     output::print_failure(&failure, format);
@@ -179,6 +184,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Version => version_and_docs::version(output),
         Subcommands::Config(ConfigCommand::Validate(sources)) => config::validate(&sources, output),
         Subcommands::Config(ConfigCommand::Dump(sources)) => config::show_own(&sources, output),
+        Subcommands::Config(ConfigCommand::FromRedis(args)) => redis_config::print_equivalent(&args, output),
         Subcommands::Config(ConfigCommand::Online(command)) => {
             run_with_session("config", cli.global, online_config::run, command)
         }

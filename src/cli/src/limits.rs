@@ -40,6 +40,8 @@ pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;
 pub const RESIDENT_PERCENT: u64 = 125;
 /// The resident memory that does not depend on `--memory-max`.
 pub const RESIDENT_OVERHEAD_BYTES: u64 = 256 << 20;
+/// The deepest nesting of `include` in the configuration of a Redis.
+pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
 /// How often `serve` checks whether its node has become ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `serve` repeats which peers its node is waiting for.

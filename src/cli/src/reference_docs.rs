@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 use quorate_cli_base::error::Exit;
 use quorate_common::config::settings::SETTINGS;
 
-use crate::{examples, help};
+use crate::{examples, help, redis_config};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs";
@@ -58,10 +58,11 @@ Every setting of `quorate serve` is a flag, an environment variable and a key in
 1. A value that is set for the cluster overrides everything else.
 2. A flag overrides the environment variable.
 3. An environment variable overrides the configuration file, which `--config FILE` or `QUORATE_CONFIG` names.
-4. The configuration file overrides the default.
+4. The configuration file overrides [the configuration of a Redis](redis-configuration.md), if the node is given one.
+5. That overrides the default.
 
 `quorate config validate` checks the settings without starting a node. `quorate config dump` shows each effective value and its source.
-Durations need a unit, as in `500ms` or `30s`.
+Neither it nor `quorate config show` shows `requirepass` and `acl-users`. Durations need a unit, as in `500ms` or `30s`.
 
 ## Changing a running cluster
 
@@ -77,7 +78,7 @@ sources. The HTTP API has the same functions at `/v1/cluster/config`. Every othe
 | `maxmemory-policy` | `maxmemory-policy` |
 | `notify-keyspace-events` | `notify-keyspace-events` |
 
-The last two are no flags. They are stored as the settings of the namespace `default`, which every namespace without its own inherits.
+The flags of the last two only seed a new cluster. The values are stored as the settings of the namespace `default`, which every namespace without its own inherits.
 
 A value is refused if a running node cannot honour it: `memory-max` must leave a quarter of itself and 256 MiB of the memory of the machine or
 container, and the connections must fit into the limit of open files. A node that was down, or joins later, uses as much of the value as it
@@ -185,7 +186,13 @@ fn configuration_page() -> String {
 
 #[test]
 fn reference_docs_are_up_to_date() {
-    for (name, generated) in [("cli.md", cli_page()), ("configuration.md", configuration_page())] {
+    let redis_page = header("Redis configuration") + &redis_config::reference_page::body();
+    let pages = [
+        ("cli.md", cli_page()),
+        ("configuration.md", configuration_page()),
+        ("redis-configuration.md", redis_page),
+    ];
+    for (name, generated) in pages {
         let file = Path::new(DIRECTORY).join(name);
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::create_dir_all(DIRECTORY).unwrap();

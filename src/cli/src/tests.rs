@@ -15,6 +15,7 @@ fn clap_definition_is_valid() {
 fn every_documented_command_parses() {
     let lines = [
         "quorate serve --maxmemory 4gb --resp 6379",
+        "quorate serve --redis-config redis.conf --timeout 0 --unixsocket s",
         "quorate serve --config q.toml --join a:1,b:2",
         "quorate serve --id 1 --data-dir d --http 127.0.0.1:7070 --peer 127.0.0.1:7170 --seeds a:1 --bootstrap-expect 3",
         "quorate demo --nodes 5 --groups 8 --data-dir d --http-port 8000 --peer-port 9000",

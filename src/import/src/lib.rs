@@ -4,14 +4,16 @@
 //! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
 //! and delete. `--cut-over` finishes such an import.
 //!
-//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. `quorate mirror` uses
-//! [`redis_client`] and [`target_reader`] to copy keys in the other direction.
+//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. [`first_start`] imports the
+//! files that a Redis has left in the data directory of a new node. `quorate mirror` uses [`redis_client`] and
+//! [`target_reader`] to copy keys in the other direction.
 
 #![forbid(unsafe_code)]
 
 pub mod backup;
 mod bulk_writer;
 mod cutover;
+pub mod first_start;
 mod functions;
 mod imported_keys;
 mod json;

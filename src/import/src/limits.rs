@@ -50,3 +50,21 @@ pub(crate) const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 
 /// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
 pub(crate) const IMPORT_LEDGER_SLACK: usize = 256 << 10;
+
+/// How long the node that imports the files of a Redis may take to start, to store one batch of keys, and to stop.
+pub(crate) const FIRST_START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often that import checks whether its node has become ready.
+pub(crate) const FIRST_START_READY_POLL: Duration = Duration::from_millis(10);
+
+/// The memory limit of that node if the memory of the machine is unknown, in bytes.
+pub(crate) const FIRST_START_MEMORY_BYTES_MAX: u64 = 64 << 40;
+
+/// The bytes of keys or commands that it writes in one batch.
+pub(crate) const FIRST_START_BATCH_BYTES: usize = 4 << 20;
+
+/// The number of commands that it executes in one batch.
+pub(crate) const FIRST_START_BATCH_COMMANDS: usize = 1000;
+
+/// The bytes that it reads from an append-only file at once.
+pub(crate) const FIRST_START_READ_BYTES: u64 = 1 << 20;

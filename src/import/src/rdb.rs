@@ -17,11 +17,12 @@ use super::validate::describe_overlong;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
+/// Calls `take` with each item of a dump. Returns its length in bytes, which is less than that of the file if commands follow.
 pub(crate) async fn for_each_item(
     path: &Path,
     bytes_read: &Counter,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     let (mut file, mut reader, mut at_eof) =
         (bytes_read.reader(File::open(path)?), RdbReader::default(), false);
     let damaged =
@@ -31,7 +32,7 @@ pub(crate) async fn for_each_item(
             let is_end = item == RdbItem::End;
             take(item).await?;
             if is_end {
-                return Ok(());
+                return Ok(reader.offset());
             }
         }
         let mut chunk = Vec::with_capacity(READ_CHUNK_BYTES);

@@ -269,4 +269,5 @@ async fn each_of_dump(
         }
     })
     .await
+    .map(drop)
 }

@@ -1,11 +1,18 @@
-//! Helpers shared by all client TCP listeners: an accept loop that survives per-connection errors, and a
+//! Helpers shared by all client listeners: an accept loop that survives per-connection errors, and a
 //! time-limited close.
 
+use std::fs::{self, Permissions};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use rustix::net::{SocketFlags, accept_with};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixSocket, UnixStream};
 use tokio::task::JoinSet;
 
 /// The pause after an accept that failed for lack of resources, such as file descriptors.
@@ -13,6 +20,42 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of pending connections that are accepted while a listener closes, so that new clients
 /// cannot keep it open.
 const LAST_CLIENTS_MAX: usize = 4096;
+
+/// A listening TCP or Unix socket.
+pub trait Listener: AsFd {
+    /// An accepted connection.
+    type Connection;
+
+    /// Polls for the next connection.
+    fn poll_connection(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Connection>>;
+
+    /// Registers a non-blocking socket, which was accepted without the runtime, with the runtime.
+    fn register(socket: OwnedFd) -> io::Result<Self::Connection>;
+}
+
+impl Listener for TcpListener {
+    type Connection = TcpStream;
+
+    fn poll_connection(&self, cx: &mut Context<'_>) -> Poll<io::Result<TcpStream>> {
+        self.poll_accept(cx).map_ok(|(stream, _)| stream)
+    }
+
+    fn register(socket: OwnedFd) -> io::Result<TcpStream> {
+        TcpStream::from_std(socket.into())
+    }
+}
+
+impl Listener for UnixListener {
+    type Connection = UnixStream;
+
+    fn poll_connection(&self, cx: &mut Context<'_>) -> Poll<io::Result<UnixStream>> {
+        self.poll_accept(cx).map_ok(|(stream, _)| stream)
+    }
+
+    fn register(socket: OwnedFd) -> io::Result<UnixStream> {
+        UnixStream::from_std(socket.into())
+    }
+}
 
 /// Listens with the longest backlog that the system allows, so that clients which all connect at once need not retry.
 ///
@@ -26,8 +69,27 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(i32::MAX.unsigned_abs())
 }
 
+/// Listens on a Unix socket, which gets the file mode `mode` before any client can connect. Replaces a socket that a
+/// killed process has left behind.
+///
+/// # Errors
+/// If the socket cannot be created, another process listens on it, or `path` is another kind of file.
+pub fn bind_unix(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(is_refused) {
+        fs::remove_file(path)?;
+    }
+    let socket = UnixSocket::new_stream()?;
+    socket.bind(path)?;
+    if let Some(mode) = mode {
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+    }
+    socket.listen(i32::MAX.unsigned_abs())
+}
+
 /// Sends an error to a client that is refused, if that is possible without waiting.
-pub fn refuse(stream: &TcpStream, error: &[u8]) {
+pub fn refuse(stream: &impl AsFd, error: &[u8]) {
     // tokio would not write before it has polled the new socket.
     if let Err(error) = rustix::net::send(stream, error, rustix::net::SendFlags::NOSIGNAL) {
         tracing::debug!(%error, "failed to send the connection limit error to a client");
@@ -35,12 +97,12 @@ pub fn refuse(stream: &TcpStream, error: &[u8]) {
 }
 
 /// Waits for the next connection. `protocol` names the listener in log messages.
-pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream {
+pub async fn accept<L: Listener>(listener: &L, protocol: &'static str) -> L::Connection {
     // The warning is logged once per call, because a call retries many times a second.
     let mut warned = false;
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return stream,
+        match poll_fn(|cx| listener.poll_connection(cx)).await {
+            Ok(stream) => return stream,
             Err(error) if is_per_connection_error(&error) => {
                 tracing::debug!(%error, protocol, "client left early");
             }
@@ -56,14 +118,13 @@ pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream
 
 /// Closes the listener and returns the connections in its backlog, up to `LAST_CLIENTS_MAX`. These clients
 /// may already have sent requests, and the kernel would reset their connections.
-pub fn close(listener: TcpListener) -> Vec<TcpStream> {
-    let Ok(listener) = listener.into_std() else { return Vec::new() };
-    let waiting = listener.incoming().take(LAST_CLIENTS_MAX);
+pub fn close<L: Listener>(listener: L) -> Vec<L::Connection> {
+    let next =
+        || accept_with(&listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).map_err(io::Error::from);
+    let waiting = std::iter::repeat_with(next).take(LAST_CLIENTS_MAX);
     let waiting =
         waiting.take_while(|next| next.as_ref().err().is_none_or(is_per_connection_error)).flatten();
-    let streams =
-        waiting.map(|stream| stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)));
-    streams.flatten().collect()
+    waiting.flat_map(L::register).collect()
 }
 
 fn is_per_connection_error(error: &io::Error) -> bool {

@@ -20,6 +20,7 @@ mod mirror;
 mod otlp;
 mod read_through;
 mod repair;
+mod replacing_redis;
 mod request_tracing;
 mod resp;
 mod restore;

@@ -67,8 +67,8 @@ pub const BLOCKED_CLIENTS_ACTIVE_MAX: usize = 32;
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 /// Longest `DEBUG SLEEP`.
 pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
-/// Idle time after which TCP keepalive probes check whether the client is still connected.
-pub const RESP_KEEPALIVE: Duration = Duration::from_secs(300);
+/// The number of TCP keepalive probes without a response after which a connection is closed.
+pub const RESP_KEEPALIVE_PROBES: u32 = 3;
 /// Maximum bytes of the commands of one transaction that wait for `EXEC`. It fits one value of the largest size.
 pub const RESP_QUEUED_BYTES_MAX: usize = quorate_net::limits::PROPOSAL_BYTES_MAX;
 /// An argument of at least this many bytes fills most of its read buffer, so it is kept without being copied.

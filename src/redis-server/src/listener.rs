@@ -12,14 +12,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate_net::admission::{Admission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
-use quorate_net::listener::{accept, close, finish, refuse};
-use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERROR};
-use tokio::net::TcpStream;
+use quorate_net::listener::{Listener, accept, close, finish, refuse};
+use quorate_net::tls::{ClientAcceptor, ClientListener, Identity, Port, RESP_PLAINTEXT_ERROR, Stream};
+use rustix::net::sockopt;
+use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
+use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE_PROBES, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
 use crate::server::acl::refresh_clients;
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
@@ -53,12 +54,36 @@ impl Resp {
         stop: impl Future<Output = ()> + Send,
         grace_period: Duration,
     ) -> io::Result<()> {
-        let ClientListener { tcp: listener, tls } = listener.into();
+        let ClientListener { tcp, tls } = listener.into();
+        self.accept_until(tcp, tls, listener_kind, stop, grace_period).await
+    }
+
+    /// Like [`Self::serve_with_grace_period`], for standalone clients on a Unix socket.
+    ///
+    /// # Errors
+    /// See [`Self::serve`].
+    pub async fn serve_unix(
+        &self,
+        listener: UnixListener,
+        stop: impl Future<Output = ()> + Send,
+        grace_period: Duration,
+    ) -> io::Result<()> {
+        self.accept_until(listener, None, ListenerKind::Standalone, stop, grace_period).await
+    }
+
+    async fn accept_until(
+        &self,
+        listener: impl Listener<Connection: Into<Stream>>,
+        tls: Option<Arc<Identity>>,
+        listener_kind: ListenerKind,
+        stop: impl Future<Output = ()> + Send,
+        grace_period: Duration,
+    ) -> io::Result<()> {
         let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
         let (stopping, watcher) = watch::channel(None);
         let mut connections = JoinSet::new();
         let admission = Admission::new(self.shared.config.resp_connections, CLIENT_GRACE_PERIOD);
-        let admit = |stream, connections: &mut JoinSet<()>| {
+        let admit = |stream: Stream, connections: &mut JoinSet<()>| {
             if let Some(node) = self.shared.starting.node() {
                 admission.set_limit(node.config().resp_connections);
             }
@@ -83,11 +108,11 @@ impl Resp {
                 Some(_) = connections.join_next() => {}
                 () = &mut sampling => {}
                 () = &mut following => {}
-                stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
+                stream = accept(&listener, PROTOCOL) => admit(stream.into(), &mut connections),
             }
         }
         for stream in close(listener) {
-            admit(stream, &mut connections);
+            admit(stream.into(), &mut connections);
         }
         // Connections stop reading halfway, which leaves time to finish the commands that they have read.
         stopping.send_replace(Some(Instant::now() + grace_period / 2));
@@ -119,7 +144,7 @@ async fn follow_users(shared: &RespShared) {
 }
 
 /// Sends the connection limit error to a client, if that is possible without waiting.
-fn reject(stream: &TcpStream, acceptor: &ClientAcceptor, shared: &RespShared) {
+fn reject(stream: &Stream, acceptor: &ClientAcceptor, shared: &RespShared) {
     shared.metrics.rejected.fetch_add(1, Relaxed);
     // With TLS, the reply would have to wait for a handshake.
     if acceptor.tls.is_none() {
@@ -129,7 +154,7 @@ fn reject(stream: &TcpStream, acceptor: &ClientAcceptor, shared: &RespShared) {
 
 /// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that calls `serve`.
 fn handshake_and_serve(
-    stream: TcpStream,
+    stream: Stream,
     ticket: Ticket,
     acceptor: ClientAcceptor,
     listener_kind: ListenerKind,
@@ -137,10 +162,14 @@ fn handshake_and_serve(
     mut stopping: watch::Receiver<Option<Instant>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        configure_socket(&stream);
+        let handshake = async {
+            let Stream::Plain(tcp) = stream else { return Some(stream) };
+            configure_socket(&tcp, shared.config.tcp_keepalive);
+            acceptor.accept(tcp).await
+        };
         let accepted = tokio::select! {
             biased;
-            accepted = acceptor.accept(stream) => accepted,
+            accepted = handshake => accepted,
             // An error means that the listener is gone, so it has stopped too.
             _ = stopping.wait_for(Option::is_some) => None,
         };
@@ -168,11 +197,18 @@ impl Drop for OpenConnectionGuard {
     }
 }
 
-/// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients.
-fn configure_socket(stream: &TcpStream) {
+/// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients. As in Redis, the probes
+/// take as long again as the idle time before them.
+fn configure_socket(stream: &TcpStream, keepalive_s: u64) {
     let set = stream.set_nodelay(true).and_then(|()| {
-        rustix::net::sockopt::set_socket_keepalive(stream, true)?;
-        Ok(rustix::net::sockopt::set_tcp_keepidle(stream, RESP_KEEPALIVE)?)
+        if keepalive_s > 0 {
+            let interval_s = (keepalive_s / u64::from(RESP_KEEPALIVE_PROBES)).max(1);
+            sockopt::set_socket_keepalive(stream, true)?;
+            sockopt::set_tcp_keepidle(stream, Duration::from_secs(keepalive_s))?;
+            sockopt::set_tcp_keepintvl(stream, Duration::from_secs(interval_s))?;
+            sockopt::set_tcp_keepcnt(stream, RESP_KEEPALIVE_PROBES)?;
+        }
+        Ok(())
     });
     if let Err(error) = set {
         tracing::debug!(%error, "failed to set socket options");

@@ -131,6 +131,11 @@ impl RdbReader {
         self.retry_at_bytes = 0;
     }
 
+    /// Returns the number of bytes that have been decoded. After [`RdbItem::End`], this is the length of the dump.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
     fn merge_chunks(&mut self) {
         if self.rest.is_empty() && self.chunks.len() == 1 {
             self.rest = self.chunks.remove(0);

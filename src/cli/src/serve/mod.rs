@@ -18,9 +18,10 @@ use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::signals::Signals;
 use quorate_cluster::Starting;
 use quorate_cluster::recovery::lost_wal::LostLog;
-use quorate_common::config::Config;
 use quorate_common::config::settings::LogFormat;
+use quorate_common::config::{Config, Secret};
 use quorate_http::ServedRoutes;
+use quorate_import::first_start::import_redis_files;
 use quorate_net::tls::{ClientListener, Security};
 use resp_listeners::RespListeners;
 use shutdown::{ClientListeners, ShutdownBudget};
@@ -48,15 +49,24 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         process_setup::exit_with_parent(parent)?;
     }
-    let (mut settings, sources) = args.sources.settings()?;
+    run_with(&args.sources)
+}
+
+/// Runs a node with the settings from these sources.
+pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
+    let redis = sources.redis()?;
+    let (mut settings, sources) = sources.settings(&redis)?;
     settings.node.sources = sources;
     settings.node.memory_max_ceiling = process_setup::memory_max_ceiling();
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
-    for warning in crate::config::environment_warnings() {
+    for warning in crate::config::environment_warnings().iter().chain(&redis.warnings) {
         warn!("{warning}");
+    }
+    for (reason, names) in &redis.unnecessary {
+        info!(directives = names.join(" "), "unnecessary Redis directives: {reason}");
     }
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget {
@@ -112,8 +122,17 @@ async fn serve(
     let serving = tokio::spawn(serving);
     let resp = resp.serve(&config, &security, &starting, budget.clients());
     info!(node = id, %http, "starting");
+    let start = async {
+        import_redis_files(&config).await.map_err(|failure| match &failure.hint {
+            Some(hint) => anyhow!("{}; {hint}", failure.message()),
+            None => anyhow!(failure.message()),
+        })?;
+        // An import has freed as much memory as the node is about to allocate, but in the heap of another thread.
+        quorate_alloc::trim();
+        starting.start(config, http).await
+    };
     let node = tokio::select! {
-        node = starting.start(config, http) => node?,
+        node = start => node?,
         () = signals.next() => return Ok(()),
     };
     resp.attach(&node);
@@ -145,12 +164,26 @@ fn warn_exposed(config: &Config) {
             "open to other machines without encryption: let only trusted networks reach these ports"
         );
     }
-    if let Some(addresses) = addresses(config.unauthenticated_listeners()) {
+    let mut open = config.unauthenticated_listeners();
+    open.retain(|(flag, _)| *flag != "--resp" || !protects_default_user(config));
+    if let Some(addresses) = addresses(open) {
         warn!(
             addresses,
-            "open to other machines without a token: any client that can reach these ports has full access"
+            "open to other machines without a password or token: any client that can reach these ports has full access"
         );
     }
+}
+
+/// Returns whether the configuration keeps the Redis clients of other machines from being `default` without a password.
+fn protects_default_user(config: &Config) -> bool {
+    let file = config.acl_file.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
+    let users = file.as_deref().or(config.acl_users.as_ref().map(Secret::expose)).unwrap_or_default();
+    let mut users = users.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let has_password = match users.find(|words| words.starts_with(&["user", "default"])) {
+        Some(words) => !words.contains(&"nopass") || words.contains(&"off"),
+        None => config.requirepass.is_some(),
+    };
+    has_password || config.protected_mode
 }
 
 /// Reloads changed certificate files, regularly and at SIGHUP, until it is dropped. Once it exists,

@@ -1,6 +1,7 @@
-//! Starts and stops the two Redis listeners (standalone and cluster) for `serve`.
+//! Starts and stops the Redis listeners (standalone, cluster and Unix socket) for `serve`.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -8,14 +9,26 @@ use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_redis_server::{ListenerKind, Resp};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tracing::info;
+use tracing::{debug, info};
 
 /// Listeners that are bound but do not serve yet.
 pub(super) struct RespListeners {
     bound: Vec<(ListenerKind, TcpListener)>,
+    unix: Option<(UnixListener, SocketFile)>,
+}
+
+/// Removes the file of a Unix socket when it is dropped.
+struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_file(&self.0) {
+            debug!(%error, "failed to remove the Unix socket");
+        }
+    }
 }
 
 /// Listeners that are serving.
@@ -42,7 +55,18 @@ impl RespListeners {
                 bound.push((port_kind, listener));
             }
         }
-        Ok(Self { bound })
+        let mut unix = None;
+        if let Some(path) = &config.unixsocket {
+            let listener =
+                quorate_net::listener::bind_unix(path, config.unixsocketperm).with_context(|| {
+                    format!(
+                        "cannot listen on {}; --unixsocket needs an unused path in a writable directory",
+                        path.display()
+                    )
+                })?;
+            unix = Some((listener, SocketFile(path.clone())));
+        }
+        Ok(Self { bound, unix })
     }
 
     /// Starts serving clients. Until the node has started, commands wait briefly and then get a `LOADING` error. At shutdown,
@@ -58,12 +82,17 @@ impl RespListeners {
         let (stop, stopping) = watch::channel(false);
         let mut listeners = JoinSet::new();
         for (port_kind, listener) in self.bound {
-            let (resp, mut stopping) = (resp.clone(), stopping.clone());
+            let (resp, stopped) = (resp.clone(), stopped(stopping.clone()));
             let listener = ClientListener::new(listener, security.clients());
             listeners.spawn(async move {
-                // The listener also stops if the sender of the stop signal was dropped.
-                let stopped = async { drop(stopping.wait_for(|stop| *stop).await) };
                 resp.serve_with_grace_period(listener, port_kind, stopped, grace_period).await
+            });
+        }
+        if let Some((listener, file)) = self.unix {
+            let resp = resp.clone();
+            listeners.spawn(async move {
+                let _file = file;
+                resp.serve_unix(listener, stopped(stopping), grace_period).await
             });
         }
         if let Some(resp) = config.resp {
@@ -91,6 +120,11 @@ impl RespServing {
         self.stop.send_replace(true);
         while self.listeners.join_next().await.is_some() {}
     }
+}
+
+/// Also resolves if the sender of the stop signal was dropped.
+async fn stopped(mut stopping: watch::Receiver<bool>) {
+    drop(stopping.wait_for(|stop| *stop).await);
 }
 
 fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {

@@ -3,8 +3,11 @@
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
+use quorate_common::config::load::{Origin, RawSetting};
+use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -30,9 +33,31 @@ pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>
         }
     }
     info!(node = node.id(), "ready to accept requests");
+    warn_of_outdated_seeds(&node);
     if let Some(banner) = banner {
         // The node keeps serving if stdout is closed.
         let _ = writeln!(std::io::stdout(), "{banner}");
+    }
+}
+
+/// Warns if a setting that only seeds a new cluster differs from the cluster's value, because changing it had no effect.
+fn warn_of_outdated_seeds(node: &ClusterNode) {
+    let (config, namespaces) = (node.config(), node.namespaces());
+    let eviction = namespaces.settings_of(DEFAULT_NAMESPACE).eviction.unwrap_or_default();
+    let events = namespaces.key_events_of(DEFAULT_NAMESPACE);
+    for (setting, configured, in_effect) in [
+        (EVICTION_POLICY, config.maxmemory_policy.redis_name().to_owned(), eviction.redis_name().to_owned()),
+        (KEYSPACE_EVENTS, config.notify_keyspace_events.to_string(), events.to_string()),
+    ] {
+        let is_given = |raw: &RawSetting| {
+            raw.name == setting && !matches!(raw.origin, Origin::Default | Origin::RedisDefault)
+        };
+        if configured != in_effect && config.sources.iter().any(is_given) {
+            warn!(
+                setting,
+                configured, in_effect, "this setting only seeds a new cluster; change it with CONFIG SET"
+            );
+        }
     }
 }
 
@@ -47,6 +72,9 @@ pub(super) fn banner(config: &Config, http: SocketAddr) -> String {
         let tls = if has_tls { " --tls --cacert CA_FILE" } else { "" };
         let auth = if config.auth || config.requirepass.is_some() { " --askpass" } else { "" };
         rows.push((label, format!("redis-cli{mode} -h {} -p {}{tls}{auth}", address.ip(), address.port())));
+    }
+    if let Some(path) = &config.unixsocket {
+        rows.push(("Unix socket", format!("redis-cli -s {}", path.display())));
     }
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     let console = format!("{url}/console");

@@ -20,6 +20,7 @@ use quorate_base::{NodeId, blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
+use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_group::Group;
 use quorate_net::transport::CallError;
 use quorate_node::errors::conflict;
@@ -546,15 +547,19 @@ impl Bootstrap {
         let plan =
             self.storage.identity.lock().identity.cluster.clone().and_then(|cluster| cluster.bootstrap);
         let Some(plan) = plan else { return Ok(()) };
+        let config = self.storage.config();
+        let mut metadata = plan.initial_metadata();
+        let inherited = metadata.settings.entry(DEFAULT_NAMESPACE).or_default();
+        inherited.eviction = Some(config.maxmemory_policy);
+        inherited.key_events = Some(config.notify_keyspace_events.clone())
+            .filter(|flags| *flags != KeyspaceEventFlags::default());
         // Another node may have written the metadata while this replica lagged. The condition then makes this
         // a no-op.
-        if self.metadata.write(&plan.initial_metadata(), Condition::Absent).await? {
-            let eviction = plan.initial_metadata().eviction_of(DEFAULT_NAMESPACE).name();
+        if self.metadata.write(&metadata, Condition::Absent).await? {
             tracing::info!(
                 cluster = plan.cluster_id,
-                eviction,
-                "cluster bootstrapped; keys with a TTL are evicted when memory is full (change the eviction \
-                 policy with `quorate namespace set`)"
+                eviction = config.maxmemory_policy.name(),
+                "cluster bootstrapped (change the eviction policy with `quorate namespace set`)"
             );
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Configuration loading. A flag overrides the environment, which overrides the file, which overrides the
-//! default.
+//! Configuration loading. A flag overrides the environment, which overrides the file, which overrides Redis's
+//! configuration, which overrides the default.
 //!
 //! The caller provides the flags and the environment, so the only I/O is reading the file.
 
@@ -55,6 +55,10 @@ pub enum LoadError {
 pub enum Origin {
     /// The default: no source gave a value.
     Default,
+    /// Redis's default, which applies to a node that is given Redis's configuration.
+    RedisDefault,
+    /// A directive of Redis's configuration, described by its name and position.
+    RedisDirective(String),
     /// The configuration file.
     File(PathBuf),
     /// An environment variable, by name.
@@ -67,12 +71,17 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
+            Self::RedisDefault => f.write_str("Redis's default"),
+            Self::RedisDirective(directive) => f.write_str(directive),
             Self::File(path) => f.write_str(&path.display().to_string()),
             Self::Environment(name) => f.write_str(name),
             Self::Flag(name) => write!(f, "--{name}"),
         }
     }
 }
+
+/// Stands for the text of a [secret](Setting::is_secret) setting.
+pub const HIDDEN: &str = "(hidden)";
 
 /// The raw text of one setting, and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,12 +104,13 @@ pub fn load(
     env: impl Fn(&str) -> Option<String>,
     flag: impl Fn(&str) -> Option<String>,
 ) -> Result<Settings, LoadError> {
-    load_with_origins(file, env, flag).map(|(settings, _)| settings)
+    load_with_origins(&[], file, env, flag).map(|(settings, _)| settings)
 }
 
-/// Reads the settings as [`load`] does. Also returns the text and source of each setting, in the order of
-/// [`SETTINGS`].
+/// Reads the settings as [`load`] does, on top of those that were translated from Redis's configuration. Also returns
+/// the text and source of each setting, in the order of [`SETTINGS`]. The text of a secret is [`HIDDEN`].
 pub fn load_with_origins(
+    from_redis: &[RawSetting],
     file: Option<&Path>,
     env: impl Fn(&str) -> Option<String>,
     flag: impl Fn(&str) -> Option<String>,
@@ -112,6 +122,14 @@ pub fn load_with_origins(
         origin: Origin::Default,
     };
     let mut all: Vec<RawSetting> = SETTINGS.iter().map(default_of).collect();
+    for (setting, raw) in SETTINGS.iter().zip(&mut all) {
+        if let Some(given) = from_redis.iter().find(|given| given.name == setting.name)
+            && let Some(text) = &given.text
+        {
+            apply(setting, &mut settings, text, || given.origin.to_string())?;
+            raw.clone_from(given);
+        }
+    }
     if let Some(path) = file {
         read_file(&mut settings, &mut all, path)?;
     }
@@ -125,6 +143,9 @@ pub fn load_with_origins(
         if let Some(text) = flag(setting.name) {
             apply(setting, &mut settings, &text, || format!("--{}", setting.name))?;
             (raw.text, raw.origin) = (Some(text), Origin::Flag(setting.name));
+        }
+        if setting.is_secret() && raw.text.as_ref().is_some_and(|text| !text.is_empty()) {
+            raw.text = Some(HIDDEN.to_owned());
         }
     }
     Ok((settings, all))
@@ -146,13 +167,12 @@ fn apply(
 fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Result<(), LoadError> {
     let text =
         std::fs::read_to_string(path).map_err(|source| LoadError::Read { path: path.to_owned(), source })?;
-    let table: toml::Table =
-        text.parse().map_err(|source| LoadError::Syntax { path: path.to_owned(), source })?;
+    let table: toml::Table = text.parse().map_err(|source| syntax_error(path, &text, source))?;
     for (key, value) in &table {
         let known = SETTINGS.iter().zip(&mut *all).find(|(setting, _)| is_called(setting, key));
         let (setting, raw) = known.ok_or_else(|| unknown_key_error(path, key))?;
         let from = || format!("{} in {}", key, path.display());
-        if raw.origin != Origin::Default {
+        if matches!(raw.origin, Origin::File(_)) {
             let reason = format!("{} is set twice, under two names; remove one", setting.name);
             return Err(LoadError::Value { from: from(), reason });
         }
@@ -161,6 +181,17 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
         (raw.text, raw.origin) = (Some(text), Origin::File(path.to_owned()));
     }
     Ok(())
+}
+
+/// TOML's message quotes the line with the error. If the file has a secret, only the number of that line is shown.
+fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> LoadError {
+    if !SETTINGS.iter().any(|setting| setting.is_secret() && text.contains(setting.name)) {
+        return LoadError::Syntax { path: path.to_owned(), source };
+    }
+    let offset = source.span().map_or(0, |span| span.start);
+    let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    let reason = format!("the configuration file is not TOML: {}", source.message());
+    LoadError::Value { from: format!("{}:{line}", path.display()), reason }
 }
 
 fn is_called(setting: &Setting, name: &str) -> bool {
@@ -208,7 +239,8 @@ fn unknown_suffix(name: &str) -> Option<&str> {
     let suffix = name.strip_prefix("QUORATE_")?;
     // Kubernetes defines NAME_SERVICE_HOST, NAME_PORT_7070_TCP and the like for every Service.
     let is_injected = suffix.split('_').any(|word| word == "SERVICE" || word == "PORT");
-    let mut known = SETTINGS.iter().map(|setting| setting.name).chain(CLIENT_VARIABLES).chain(["config"]);
+    let sources = ["config", "redis-config", "redis-defaults"];
+    let mut known = SETTINGS.iter().map(|setting| setting.name).chain(CLIENT_VARIABLES).chain(sources);
     (!is_injected && !known.any(|flag| as_suffix(flag) == suffix)).then_some(suffix)
 }
 

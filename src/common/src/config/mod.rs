@@ -9,7 +9,7 @@ pub mod online;
 pub mod read_consistency;
 mod secret;
 pub mod settings;
-pub(crate) mod spelling;
+pub mod spelling;
 mod tls;
 pub mod units;
 pub mod validation;
@@ -22,6 +22,8 @@ pub use read_consistency::{Consistency, ParseConsistencyError};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use tls::TlsFiles;
+
+use crate::namespace::{EvictionPolicy, KeyspaceEventFlags};
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
 /// environment variable ([`settings`]).
@@ -43,6 +45,10 @@ pub struct Config {
     pub resp: Option<SocketAddr>,
     /// The listen address of the Redis Cluster port, or `None` if disabled.
     pub resp_cluster: Option<SocketAddr>,
+    /// The Unix socket for standalone Redis clients, if any.
+    pub unixsocket: Option<PathBuf>,
+    /// The file mode of `unixsocket`, or `None` to leave it to the umask.
+    pub unixsocketperm: Option<u32>,
     /// HTTP address that other nodes and clients use, if it differs from `http`.
     pub advertise_http: Option<String>,
     /// Peer address that other nodes use, if it differs from `peer`.
@@ -57,6 +63,10 @@ pub struct Config {
     pub ordered_pipelines: bool,
     /// The maximum number of concurrent connections on each of the two Redis ports.
     pub resp_connections: usize,
+    /// Seconds after which an idle Redis client is disconnected. 0: never.
+    pub timeout: u64,
+    /// Seconds after which an idle Redis connection gets TCP keepalive probes. 0 disables them.
+    pub tcp_keepalive: u64,
     /// The maximum number of HTTP connections. It is no setting, but a low limit of open files lowers it.
     #[serde(skip)]
     pub http_connections: usize,
@@ -66,7 +76,7 @@ pub struct Config {
     /// The highest `memory_max` that fits into the memory of the machine or container, in bytes.
     #[serde(skip)]
     pub memory_max_ceiling: u64,
-    /// The text and the source of each setting when the node started.
+    /// The text and the source of each setting when the node started. Secrets are hidden.
     #[serde(skip)]
     pub sources: Vec<load::RawSetting>,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
@@ -89,6 +99,8 @@ pub struct Config {
     pub peer_tls_ca: Option<PathBuf>,
     /// Whether other machines may reach this node without encryption.
     pub allow_insecure: bool,
+    /// Like `allow_insecure`, but only for the listener at `resp`.
+    pub allow_insecure_resp: bool,
     /// Whether clients need a token for everything except `/livez` and `/readyz`.
     pub auth: bool,
     /// File of the root token, which allows everything. It is the same on every node.
@@ -129,6 +141,12 @@ pub struct Config {
     pub replication_factor: usize,
     /// Whether a new cluster rebalances replicas and leaders automatically.
     pub rebalance: bool,
+    /// The eviction policy of a new cluster.
+    pub maxmemory_policy: EvictionPolicy,
+    /// The keyspace events of a new cluster.
+    pub notify_keyspace_events: KeyspaceEventFlags,
+    /// The data files of Redis, relative to `data_dir`. A new single node imports the first that exists.
+    pub import_files: Vec<PathBuf>,
     /// How long a node may be down before its replicas are replaced on other nodes, in ms.
     pub replace_after: u64,
     /// The memory limit for this node's maps and log, in bytes. Above it, writes fail with `quota-exceeded`.
@@ -167,6 +185,8 @@ impl Default for Config {
             peer: SocketAddr::from(([127, 0, 0, 1], 7170)),
             resp: Some(SocketAddr::from(([127, 0, 0, 1], 7270))),
             resp_cluster: Some(SocketAddr::from(([127, 0, 0, 1], 7370))),
+            unixsocket: None,
+            unixsocketperm: None,
             advertise_http: None,
             advertise_peer: None,
             advertise_resp: None,
@@ -174,6 +194,8 @@ impl Default for Config {
             resp_consistency: Consistency::Linearizable,
             ordered_pipelines: true,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,
+            timeout: 0,
+            tcp_keepalive: 300,
             http_connections: crate::limits::HTTP_CONNECTIONS_MAX,
             resp_connections_ceiling: usize::MAX,
             memory_max_ceiling: u64::MAX,
@@ -188,6 +210,7 @@ impl Default for Config {
             peer_tls_key: None,
             peer_tls_ca: None,
             allow_insecure: false,
+            allow_insecure_resp: false,
             auth: false,
             root_token_file: None,
             requirepass: None,
@@ -206,6 +229,11 @@ impl Default for Config {
             groups: 0,
             replication_factor: 3,
             rebalance: true,
+            maxmemory_policy: EvictionPolicy::INITIAL,
+            notify_keyspace_events: KeyspaceEventFlags::default(),
+            import_files: ["appendonlydir/appendonly.aof.manifest", "appendonly.aof", "dump.rdb"]
+                .map(PathBuf::from)
+                .to_vec(),
             replace_after: 300_000,
             memory_max: 4 << 30,
             client_memory_max: 0,

@@ -178,7 +178,10 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
 /// Returns every setting of a node's effective configuration, with its source.
 pub fn describe(config: &Config, overrides: &Overrides) -> Vec<SettingView> {
     let mut views = Vec::new();
-    for setting in SETTINGS {
+    // These two only seed a new cluster. Their values in effect are in the cluster metadata.
+    for setting in
+        SETTINGS.iter().filter(|setting| ![EVICTION_POLICY, KEYSPACE_EVENTS].contains(&setting.name))
+    {
         let given = config.sources.iter().find(|raw| raw.name == setting.name);
         let value = match (render_of(setting.name), given) {
             (Some(render), _) => Some(render(config)),

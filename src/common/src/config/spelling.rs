@@ -2,7 +2,7 @@
 
 /// Returns the candidate that `word` most likely stands for: one within a few typing errors or, failing that,
 /// one of which `word` is an abbreviation or an extension. Ignores case, and treats `_` as `-`.
-pub(crate) fn closest<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
+pub fn closest<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     let errors_max = (word.len() / 3).clamp(1, 3);
     let distance = |candidate: &&str| strsim::damerau_levenshtein(&word, candidate);

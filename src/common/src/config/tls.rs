@@ -105,8 +105,15 @@ fn exposure_errors(config: &Config) -> Vec<String> {
             "without a token: set --auth and --root-token-file, or --tls-client-auth required",
         ),
     ];
-    let found = dangers.into_iter().filter(|(open, _)| !open.is_empty() && !config.allow_insecure);
-    found.map(|(open, remedy)| exposure_error(&open, remedy)).collect()
+    let is_accepted = |flag: &str| config.allow_insecure || config.allow_insecure_resp && flag == "--resp";
+    let mut errors = Vec::new();
+    for (mut open, remedy) in dangers {
+        open.retain(|(flag, _)| !is_accepted(flag));
+        if !open.is_empty() {
+            errors.push(exposure_error(&open, remedy));
+        }
+    }
+    errors
 }
 
 fn exposure_error(open: &[(&str, SocketAddr)], remedy: &str) -> String {
@@ -174,6 +181,14 @@ mod tests {
             2,
             "both errors are reported"
         );
+    }
+
+    #[test]
+    fn allow_insecure_resp_opens_no_other_listener() {
+        let resp = Some(([0, 0, 0, 0], 6379).into());
+        let config = Config { resp, allow_insecure_resp: true, ..with_auth() };
+        assert_eq!(errors_of(&Config { auth: false, ..config.clone() }), [""; 0]);
+        assert_problem(open(config), "--http 0.0.0.0:7070 and --peer 10.0.0.1:7170 would be open");
     }
 
     #[test]

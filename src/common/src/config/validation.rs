@@ -29,6 +29,8 @@ const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
+/// The longest idle time before keepalive probes that Linux accepts, in ms.
+const TCP_KEEPALIVE_MAX: u64 = 32_767 * SECOND;
 
 /// Validates `config`. Returns one message for each problem, naming the flags involved; empty if the
 /// configuration is valid.
@@ -143,6 +145,8 @@ fn check_timing(config: &Config, errors: &mut Vec<String>) {
         ("--sync-within", config.sync_within, 0..=SYNC_WITHIN_MS_MAX),
         ("--verify-interval", config.verify_interval, 0..=365 * DAY),
         ("--slow-log", config.slow_log, 0..=HOUR),
+        ("--timeout", config.timeout.saturating_mul(SECOND), 0..=365 * DAY),
+        ("--tcp-keepalive", config.tcp_keepalive.saturating_mul(SECOND), 0..=TCP_KEEPALIVE_MAX),
         ("--replace-after", config.replace_after, SECOND..=365 * DAY),
         ("--snapshot-interval", config.snapshot_interval.saturating_mul(SECOND), SECOND..=30 * DAY),
     ];

@@ -1,17 +1,21 @@
 //! A client connection, with or without TLS. Without TLS, every call goes straight to the socket.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_send_buffer_size;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 
 use super::TlsStream;
 use crate::limits::CLOSING_SEND_BUFFER_BYTES;
+
+/// The address of both ends of a Unix socket. Its clients are on this machine, so they count as loopback clients.
+const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A client connection, with or without TLS.
 #[derive(Debug)]
@@ -20,30 +24,59 @@ pub enum Stream {
     Plain(TcpStream),
     /// A TLS connection.
     Tls(Box<TlsStream>),
+    /// A connection on a Unix socket, which is never encrypted.
+    Unix(UnixStream),
+}
+
+impl From<TcpStream> for Stream {
+    fn from(tcp: TcpStream) -> Self {
+        Self::Plain(tcp)
+    }
+}
+
+impl From<UnixStream> for Stream {
+    fn from(unix: UnixStream) -> Self {
+        Self::Unix(unix)
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Plain(tcp) => tcp.as_fd(),
+            Self::Tls(tls) => tls.get_ref().0.as_fd(),
+            Self::Unix(unix) => unix.as_fd(),
+        }
+    }
 }
 
 impl Stream {
-    fn tcp(&self) -> &TcpStream {
+    fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.get_ref().0,
+            Self::Plain(tcp) => Some(tcp),
+            Self::Tls(tls) => Some(tls.get_ref().0),
+            Self::Unix(_) => None,
         }
     }
 
     /// Returns the address of the other end.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.tcp().peer_addr()
+        self.tcp().map_or(Ok(UNIX_ADDRESS), TcpStream::peer_addr)
     }
 
     /// Waits until the other end has reset the connection. The end of its input is not such an event.
     pub async fn reset(&self) {
         // An error means that the runtime is shutting down.
-        let _ = self.tcp().ready(Interest::ERROR).await;
+        let _ = match self {
+            Self::Plain(tcp) => tcp.ready(Interest::ERROR).await,
+            Self::Tls(tls) => tls.get_ref().0.ready(Interest::ERROR).await,
+            Self::Unix(unix) => unix.ready(Interest::ERROR).await,
+        };
     }
 
     /// Returns the address of this end.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.tcp().local_addr()
+        self.tcp().map_or(Ok(UNIX_ADDRESS), TcpStream::local_addr)
     }
 
     /// Writes as many of `bytes` as possible without waiting. The error is `WouldBlock` if that is none. With
@@ -51,6 +84,7 @@ impl Stream {
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(tcp) => tcp.try_write(bytes),
+            Self::Unix(unix) => unix.try_write(bytes),
             Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_write(&mut noop_context(), bytes)),
         }
     }
@@ -59,7 +93,7 @@ impl Stream {
     /// there.
     pub fn try_flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Plain(_) => Ok(()),
+            Self::Plain(_) | Self::Unix(_) => Ok(()),
             Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_flush(&mut noop_context())),
         }
     }
@@ -67,7 +101,7 @@ impl Stream {
     /// Returns whether written bytes are still in the TLS buffer.
     pub fn has_buffered_output(&self) -> bool {
         match self {
-            Self::Plain(_) => false,
+            Self::Plain(_) | Self::Unix(_) => false,
             Self::Tls(tls) => tls.get_ref().1.wants_write(),
         }
     }
@@ -76,14 +110,17 @@ impl Stream {
     /// not acknowledged. Call it only between the last write and `shutdown`: there is no portable way to read the
     /// length of the send queue, so this shrinks the send buffer and checks whether the socket is still writable.
     pub fn has_unacknowledged_output(&self) -> bool {
-        let mut socket = [PollFd::new(self.tcp(), PollFlags::OUT)];
-        set_socket_send_buffer_size(self.tcp(), CLOSING_SEND_BUFFER_BYTES).is_ok()
+        // What is written to a Unix socket is already in the receiver's queue.
+        let Some(tcp) = self.tcp() else { return false };
+        let mut socket = [PollFd::new(tcp, PollFlags::OUT)];
+        set_socket_send_buffer_size(tcp, CLOSING_SEND_BUFFER_BYTES).is_ok()
             && poll(&mut socket, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(0)
     }
 
     fn inner(&mut self) -> Pin<&mut dyn ByteStream> {
         match self {
             Self::Plain(tcp) => Pin::new(tcp),
+            Self::Unix(unix) => Pin::new(unix),
             Self::Tls(tls) => Pin::new(tls),
         }
     }
@@ -92,6 +129,7 @@ impl Stream {
     pub fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Plain(tcp) => tcp.poll_write_ready(cx),
+            Self::Unix(unix) => unix.poll_write_ready(cx),
             Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
         }
     }
@@ -141,6 +179,7 @@ impl AsyncWrite for Stream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(tcp) => tcp.is_write_vectored(),
+            Self::Unix(unix) => unix.is_write_vectored(),
             Self::Tls(tls) => tls.is_write_vectored(),
         }
     }

@@ -8,7 +8,7 @@
 //!   plus the replies of one batch. Above that limit, no more commands are read until the client has read its
 //!   replies.
 //! - A client that reads no replies for `RESP_STALL_MAX` is disconnected.
-//! - An idle connection has no buffers.
+//! - An idle connection has no buffers. It is closed after `--timeout`, unless it waits for messages.
 //! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
 //! - At shutdown, a connection closes between commands and outside of `MULTI`. Every command that it has
 //!   executed gets its reply.
@@ -61,7 +61,7 @@ use crate::{RespShared, acl, command_table};
 enum CloseReason {
     /// The client left, or the connection broke.
     Disconnected,
-    /// The connection was killed, or the listener is stopping.
+    /// The connection was killed or idle for too long, or the listener is stopping.
     ByServer,
     Malformed(ProtocolError),
     /// A command closed the connection, for example `QUIT`.
@@ -523,11 +523,20 @@ impl Connection {
         !self.output.is_empty() || self.stream.has_buffered_output() && !self.session.client.is_broken()
     }
 
+    /// Returns when the connection closes unless the client sends something. Subscribers and monitors only listen.
+    fn idle_deadline(&self) -> Option<Instant> {
+        let timeout_s = self.shared.config.timeout;
+        let is_monitor = || self.session.subscriptions.as_ref().is_some_and(|own| own.is_monitor());
+        let is_exempt = timeout_s == 0 || self.session.is_subscribed() || is_monitor();
+        (!is_exempt).then(|| Instant::now() + Duration::from_secs(timeout_s))
+    }
+
     async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
         if let Some(read_deadline) = self.read_deadline {
             return self.drain_input(read_deadline).await;
         }
         let unsent = self.has_unsent_output();
+        let idle_deadline = self.idle_deadline();
         let output_len = self.output.len();
         let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
@@ -556,11 +565,10 @@ impl Connection {
                 _ => Poll::Pending,
             }
         });
-        let ready: io::Result<Ready> = match self.stall_deadline {
-            Some(stall_deadline) => {
-                timeout_at(stall_deadline, ready).await.map_err(|_| CloseReason::Stalled)?
-            }
-            None => ready.await,
+        let ready: io::Result<Ready> = match (self.stall_deadline, idle_deadline) {
+            (Some(deadline), _) => timeout_at(deadline, ready).await.map_err(|_| CloseReason::Stalled)?,
+            (None, Some(deadline)) => timeout_at(deadline, ready).await.map_err(|_| CloseReason::ByServer)?,
+            (None, None) => ready.await,
         };
         match ready {
             Ok(Ready::Signal(Signal::Kill)) => Err(CloseReason::ByServer),

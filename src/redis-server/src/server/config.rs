@@ -20,7 +20,7 @@ use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 
 use super::{Call, help, number, subcommand_error};
-use crate::limits::{RESP_KEEPALIVE, TRACKED_KEYS_CEILING};
+use crate::limits::TRACKED_KEYS_CEILING;
 use crate::reply::quoted;
 use crate::session::ListenerKind;
 
@@ -109,9 +109,10 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("save", String::new()),
         (SLOWER_THAN, slower_than_us),
         (SLOWLOG_MAX_LEN, slow.max_len().to_string()),
-        ("tcp-keepalive", RESP_KEEPALIVE.as_secs().to_string()),
-        ("timeout", text("0")),
+        ("tcp-keepalive", config.tcp_keepalive.to_string()),
+        ("timeout", config.timeout.to_string()),
         (TRACKED_MAX, call.shared.tracker.keys_max().to_string()),
+        ("unixsocket", config.unixsocket.as_ref().map(|path| path.display().to_string()).unwrap_or_default()),
     ]
 }
 
@@ -288,6 +289,9 @@ fn immutable_reason(name: &str) -> &'static str {
     match name {
         "bind" | "port" => {
             "can't set immutable config: --resp and --resp-cluster set it when the node starts"
+        }
+        "tcp-keepalive" | "timeout" | "unixsocket" => {
+            "can't set immutable config: the flag of the same name sets it when the node starts"
         }
         "proto-max-bulk-len" => "can't set immutable config: --value-max sets it when the node starts",
         _ => "can't set immutable config",

@@ -7,7 +7,7 @@ use super::Frame;
 /// Splits `line` into arguments. Inside double quotes, a backslash starts an escape such as `\t` or `\x41`.
 /// Inside single quotes, `\'` is a quote. Returns `None` if a quote is unclosed, or a closing quote is not
 /// followed by a space.
-pub(super) fn split(line: &[u8]) -> Option<Frame> {
+pub fn split(line: &[u8]) -> Option<Frame> {
     let mut args = Frame::new();
     let mut rest = skip_spaces(line);
     while !rest.is_empty() {

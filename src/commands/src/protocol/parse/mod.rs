@@ -13,6 +13,7 @@ mod fast_path;
 mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
+pub use inline::split as split_arguments;
 use quorate_base::integer::parse_integer;
 
 use crate::limits::{

@@ -33,6 +33,17 @@ fn flag_over_env_over_file_over_default() {
 }
 
 #[test]
+fn secrets_are_hidden_in_the_sources_and_in_syntax_errors() {
+    let flag = source(&[("requirepass", "hunter2"), ("acl-users", "user a on >hunter2")]);
+    let (settings, all) = load_with_origins(&[], None, source(&[]), flag).unwrap();
+    assert_eq!(settings.node.requirepass.as_ref().unwrap().expose(), "hunter2");
+    assert!(!format!("{all:?} {settings:?}").contains("hunter2"));
+    let error = load(Some(file("id = 1\nrequirepass = hunter2\n").path()), source(&[]), source(&[]));
+    let message = error.unwrap_err().to_string();
+    assert!(message.contains(":2: ") && !message.contains("hunter2"), "{message}");
+}
+
+#[test]
 fn file_accepts_units_numbers_and_lists() {
     let file = file(
         "memory-max = \"2GiB\"\nlog-segment = 1048576\nsnapshot-interval = \"10m\"\n\

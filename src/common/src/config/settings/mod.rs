@@ -5,6 +5,7 @@
 
 mod parsers;
 mod process;
+mod redis;
 mod security;
 
 pub use parsers::listen_address;
@@ -107,6 +108,8 @@ pub const SETTINGS: &[Setting] = &[
         help: "Listen address for Redis Cluster clients",
         apply: |s, t| assign(&mut s.node.resp_cluster, address_or_none(t)),
     },
+    redis::UNIXSOCKET,
+    redis::UNIXSOCKETPERM,
     Setting {
         name: "advertise-http",
         value: "HOST:PORT",
@@ -159,6 +162,8 @@ pub const SETTINGS: &[Setting] = &[
         help: "Maximum number of concurrent connections on each of the two Redis ports",
         apply: |s, t| assign(&mut s.node.resp_connections, number(t)),
     },
+    redis::TIMEOUT,
+    redis::TCP_KEEPALIVE,
     Setting {
         name: "resp-debug",
         value: "yes|no",
@@ -181,6 +186,7 @@ pub const SETTINGS: &[Setting] = &[
     security::PEER_TLS_KEY,
     security::PEER_TLS_CA,
     security::ALLOW_INSECURE,
+    redis::ALLOW_INSECURE_RESP,
     security::AUTH,
     security::ROOT_TOKEN_FILE,
     security::REQUIREPASS,
@@ -238,6 +244,9 @@ pub const SETTINGS: &[Setting] = &[
              `quorate rebalance`",
         apply: |s, t| assign(&mut s.node.rebalance, yes_no(t)),
     },
+    redis::MAXMEMORY_POLICY,
+    redis::NOTIFY_KEYSPACE_EVENTS,
+    redis::IMPORT_FILES,
     Setting {
         name: "replace-after",
         value: "TIME",

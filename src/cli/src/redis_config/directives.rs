@@ -1,0 +1,303 @@
+//! The table that gives each directive of Redis 7.0 to 8.8 and Valkey 7.2 to 9.1 its outcome.
+//!
+//! A directive that restricts access is mapped or refused, and never unnecessary. An unknown one is refused, because it might.
+
+/// What becomes of a directive.
+#[derive(Clone, Copy)]
+pub(super) enum Outcome {
+    /// It becomes a setting.
+    Mapped(Mapping),
+    /// It has no effect, for this reason, and the node logs that.
+    Unnecessary(&'static str),
+    /// It stops the start.
+    Refused {
+        /// The values that Quorate satisfies anyway. With one of them, the directive is unnecessary.
+        unless: &'static [&'static str],
+        /// What to do instead.
+        alternative: &'static str,
+    },
+}
+
+/// How a directive becomes a setting.
+#[derive(Clone, Copy)]
+pub(super) enum Mapping {
+    /// Its one argument is converted to the text of this setting. `None` leaves the setting at its default.
+    Value(&'static str, fn(&str) -> Result<Option<String>, String>),
+    /// The settings that it contributes to also depend on other directives, so `translation.rs` has its rule.
+    Combined(
+        #[cfg_attr(not(test), expect(dead_code, reason = "only the reference shows them"))] &'static str,
+    ),
+}
+
+/// Directives with the same outcome.
+pub(super) struct Row {
+    /// The names, separated by spaces.
+    names: &'static str,
+    pub(super) outcome: Outcome,
+}
+
+impl Row {
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.names.split_whitespace()
+    }
+}
+
+pub(super) fn outcome_of(name: &str) -> Option<Outcome> {
+    DIRECTIVES.iter().find(|row| row.names().any(|known| known == name)).map(|row| row.outcome)
+}
+
+const fn mapped(
+    names: &'static str,
+    setting: &'static str,
+    convert: fn(&str) -> Result<Option<String>, String>,
+) -> Row {
+    Row { names, outcome: Outcome::Mapped(Mapping::Value(setting, convert)) }
+}
+
+const fn combined(names: &'static str, settings: &'static str) -> Row {
+    Row { names, outcome: Outcome::Mapped(Mapping::Combined(settings)) }
+}
+
+const fn unnecessary(names: &'static str, reason: &'static str) -> Row {
+    Row { names, outcome: Outcome::Unnecessary(reason) }
+}
+
+const fn refused(names: &'static str, unless: &'static [&'static str], alternative: &'static str) -> Row {
+    Row { names, outcome: Outcome::Refused { unless, alternative } }
+}
+
+pub(super) const DIRECTIVES: &[Row] = &[
+    combined("bind port tls-port", "`resp`, which has one address and one port"),
+    combined("unixsocket", "`unixsocket`"),
+    mapped("unixsocketperm", "unixsocketperm", unless_zero),
+    mapped("timeout", "timeout", seconds),
+    mapped("tcp-keepalive", "tcp-keepalive", seconds),
+    mapped("maxclients", "resp-connections", keyword),
+    mapped("protected-mode", "protected-mode", keyword),
+    mapped("requirepass", "requirepass", text),
+    combined("user", "`acl-users`"),
+    combined("aclfile", "`acl-file`"),
+    mapped("acl-pubsub-default", "acl-pubsub-default", keyword),
+    mapped("acllog-max-len", "acllog-max-len", keyword),
+    mapped("enable-debug-command", "resp-debug", debug_command),
+    combined(
+        "tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients",
+        "`tls-cert`, `tls-key`, `tls-ca` and `tls-client-auth`, if there is a `tls-port`",
+    ),
+    combined("dir", "`data-dir`, and the directory of relative paths"),
+    combined("dbfilename appenddirname appendfilename", "`import-files`"),
+    combined("include", "The directives in the included files"),
+    mapped("maxmemory", "memory-max", unless_zero),
+    mapped("maxmemory-policy", "maxmemory-policy", keyword),
+    mapped("maxmemory-clients", "client-memory-max", unless_zero),
+    mapped("proto-max-bulk-len", "value-max", value_max),
+    mapped("notify-keyspace-events", "notify-keyspace-events", text),
+    mapped("slowlog-log-slower-than commandlog-execution-slower-than", "slow-log", slow_log),
+    mapped("loglevel", "log", log_level),
+    mapped("availability-zone", "zone", text),
+    unnecessary(
+        "appendonly appendfsync save stop-writes-on-bgsave-error no-appendfsync-on-rewrite \
+         auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc aof-load-truncated \
+         aof-load-corrupt-tail-max-size aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble \
+         rdbchecksum rdbcompression rdb-del-sync-files rdb-save-incremental-fsync rdb-version-check",
+        "every write is in the write-ahead log before it is acknowledged, and snapshots are automatic",
+    ),
+    unnecessary(
+        "masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-replicas-to-write min-slaves-max-lag \
+         min-slaves-to-write dual-channel-replication-enabled propagation-error-behavior repl-backlog-size \
+         repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync repl-diskless-sync-delay \
+         repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period repl-ping-slave-period repl-rdb-channel \
+         repl-timeout replica-announce-ip replica-announce-port replica-announced replica-full-sync-buffer-limit \
+         replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush replica-priority \
+         replica-read-only replica-serve-stale-data slave-announce-ip slave-announce-port slave-ignore-maxmemory \
+         slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data tls-replication \
+         tls-client-cert-file tls-client-key-file tls-client-key-file-pass",
+        "nodes replicate with Raft, and a write waits for a majority of its replicas",
+    ),
+    unnecessary(
+        "cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down cluster-allow-replica-migration \
+         cluster-announce-bus-port cluster-announce-client-ipv4 cluster-announce-client-ipv6 \
+         cluster-announce-client-port cluster-announce-client-tls-port cluster-announce-hostname \
+         cluster-announce-human-nodename cluster-announce-ip cluster-announce-port cluster-announce-tls-port \
+         cluster-blacklist-ttl cluster-compatibility-sample-ratio cluster-config-file cluster-config-save-behavior \
+         cluster-databases cluster-link-sendbuf-limit cluster-manual-failover-timeout cluster-message-gossip-perc \
+         cluster-migration-barrier cluster-node-timeout cluster-ping-interval cluster-port \
+         cluster-preferred-endpoint-type cluster-replica-no-failover cluster-replica-validity-factor \
+         cluster-require-full-coverage cluster-slave-no-failover cluster-slave-validity-factor \
+         cluster-slot-migration-handoff-max-lag-bytes cluster-slot-migration-log-max-len \
+         cluster-slot-migration-max-archived-tasks cluster-slot-migration-sync-buffer-drain-timeout \
+         cluster-slot-migration-write-pause-timeout cluster-slot-stats-enabled \
+         slot-migration-max-failover-repl-bytes tls-cluster",
+        "it has no effect without cluster-enabled",
+    ),
+    unnecessary(
+        "array-slice-size array-sparse-kmax array-sparse-kmin hash-max-listpack-entries hash-max-listpack-value \
+         hash-max-ziplist-entries hash-max-ziplist-value hll-sparse-max-bytes list-compress-depth \
+         list-max-listpack-size list-max-ziplist-entries list-max-ziplist-size list-max-ziplist-value \
+         set-max-intset-entries set-max-listpack-entries set-max-listpack-value stream-node-max-bytes \
+         stream-node-max-entries zset-max-listpack-entries zset-max-listpack-value zset-max-ziplist-entries \
+         zset-max-ziplist-value",
+        "Quorate has its own encodings",
+    ),
+    unnecessary(
+        "activedefrag active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us \
+         active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower \
+         active-defrag-threshold-upper active-expire-effort activerehashing disable-thp dynamic-hz hash-seed hz \
+         jemalloc-bg-thread lazyexpire-nested-arbitrary-keys lazyfree-lazy-eviction lazyfree-lazy-expire \
+         lazyfree-lazy-server-del lazyfree-lazy-user-del lazyfree-lazy-user-flush lfu-decay-time lfu-log-factor \
+         loading-process-events-interval-bytes locale-collate lookahead lua-replicate-commands \
+         maxmemory-eviction-tenacity maxmemory-samples max-new-connections-per-cycle \
+         max-new-tls-connections-per-cycle min-io-threads-avoid-copy-reply min-string-size-avoid-copy-reply \
+         min-string-size-avoid-copy-reply-threaded mptcp prefetch-batch-max-size tcp-backlog",
+        "it tunes an internal mechanism of Redis",
+    ),
+    unnecessary(
+        "io-threads io-threads-always-active io-threads-do-reads events-per-io-thread aof-rewrite-cpulist \
+         aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist bio-cpulist bio_cpulist server-cpulist server_cpulist",
+        "the number of threads follows the number of CPUs, or the setting threads",
+    ),
+    unnecessary(
+        "daemonize supervised pidfile set-proc-title proc-title-template oom-score-adj oom-score-adj-values \
+         shutdown-on-sigint shutdown-on-sigterm shutdown-timeout",
+        "the node stays in the foreground, notifies no supervisor, and stops gracefully at SIGTERM",
+    ),
+    unnecessary(
+        "logfile log-format log-timestamp-format syslog-enabled syslog-facility syslog-ident always-show-logo \
+         crash-log-enabled crash-memcheck-enabled hide-user-data-from-log ignore-warnings",
+        "the node logs to stderr, without values or keys",
+    ),
+    unnecessary("databases", "there are always 1024 databases"),
+    unnecessary(
+        "client-output-buffer-limit client-query-buffer-limit",
+        "the buffers of all clients share the limit client-memory-max",
+    ),
+    unnecessary("busy-reply-threshold lua-time-limit", "Quorate has its own limits for scripts"),
+    unnecessary(
+        "slowlog-max-len commandlog-slow-execution-max-len tracking-table-max-keys",
+        "a node starts with its default, which CONFIG SET changes",
+    ),
+    unnecessary(
+        "latency-monitor-threshold latency-tracking latency-tracking-info-percentiles commandlog-large-reply-max-len \
+         commandlog-large-request-max-len commandlog-reply-larger-than commandlog-request-larger-than \
+         key-memory-histograms slowlog-entry-max-argc slowlog-entry-max-string-len",
+        "Quorate has its own metrics and slow log",
+    ),
+    unnecessary(
+        "enable-module-command enable-protected-configs sanitize-dump-payload",
+        "no client can load a module or change a path, and RESTORE validates every payload",
+    ),
+    unnecessary(
+        "tls-dh-params-file tls-prefer-server-ciphers tls-session-cache-size tls-session-cache-timeout \
+         tls-session-caching tls-auto-reload-interval",
+        "it tunes OpenSSL, which Quorate does not use; changed certificates are always reloaded",
+    ),
+    unnecessary(
+        "stream-idmp-duration stream-idmp-maxsize vset-force-single-threaded-execution extended-redis-compatibility \
+         rdma-bind rdma-completion-vector rdma-rx-size debug-context enable-debug-assert key-load-delay \
+         rdb-key-save-delay req-res-logfile use-exit-on-panic watchdog-period",
+        "it configures a feature or a debugging aid that Quorate does not have",
+    ),
+    refused(
+        "replicaof slaveof",
+        &["no one"],
+        "to add a replica, start a node with QUORATE_ID and QUORATE_SEEDS; to copy a running Redis, use `quorate import \
+         redis://HOST --follow`",
+    ),
+    refused(
+        "sentinel",
+        &[],
+        "every node serves Sentinel clients on its Redis port, so remove this service and set QUORATE_SENTINEL_MASTER_NAME \
+         on the nodes",
+    ),
+    refused(
+        "cluster-enabled",
+        &["no"],
+        "form the cluster with QUORATE_ID and QUORATE_SEEDS, and serve Redis Cluster clients with QUORATE_RESP_CLUSTER",
+    ),
+    refused("loadmodule", &[], "Quorate has no modules; keep the data that needs one in Redis"),
+    refused(
+        "rename-command",
+        &[],
+        "deny the command with an ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`, and allow it to \
+         another user if needed",
+    ),
+    refused(
+        "unixsocketgroup",
+        &[""],
+        "give the directory of the socket that group and the setgid bit, so that the socket inherits the group",
+    ),
+    refused("bind-source-addr", &[""], "select the source address with a route"),
+    refused("socket-mark-id", &["0"], "match the port in the firewall rule"),
+    refused(
+        "tls-protocols",
+        &["", "TLSv1.2 TLSv1.3", "TLSv1.3 TLSv1.2"],
+        "Quorate always accepts TLS 1.2 and 1.3; remove the directive to accept that, or terminate TLS in a proxy",
+    ),
+    refused(
+        "tls-ciphers tls-ciphersuites",
+        &[""],
+        "Quorate always accepts the cipher suites of rustls; remove the directive to accept that, or terminate TLS in a proxy",
+    ),
+    refused("tls-ca-cert-dir", &[""], "concatenate the certificates into one tls-ca-cert-file"),
+    refused(
+        "tls-key-file-pass",
+        &[""],
+        "decrypt the key with `openssl pkey`, and protect it with its file mode",
+    ),
+    refused("tls-auth-clients-user", &["off"], "a certificate selects no user, so clients must send AUTH"),
+    refused("rdma-port", &["0"], "use TCP"),
+    refused("client-default-resp", &["2"], "clients select RESP3 with HELLO 3"),
+    refused("import-mode", &["no"], "copy the data with `quorate import`"),
+    refused(
+        "lua-enable-insecure-api lua-enable-deprecated-api",
+        &["no"],
+        "change the scripts that need these functions",
+    ),
+];
+
+fn text(value: &str) -> Result<Option<String>, String> {
+    Ok((!value.is_empty()).then(|| value.to_owned()))
+}
+
+fn keyword(value: &str) -> Result<Option<String>, String> {
+    Ok(Some(value.to_ascii_lowercase()))
+}
+
+/// Redis's 0 stands for no limit or no value, and so for the default.
+fn unless_zero(value: &str) -> Result<Option<String>, String> {
+    let is_zero = value.trim_end_matches(char::is_alphabetic).parse::<u64>() == Ok(0);
+    Ok((!is_zero).then(|| value.to_owned()))
+}
+
+fn seconds(value: &str) -> Result<Option<String>, String> {
+    let seconds: u64 = value.parse().map_err(|_| format!("`{value}` is not a number of seconds"))?;
+    Ok(Some(format!("{seconds}s")))
+}
+
+/// `local` becomes `no`, because Quorate cannot limit the command to local clients.
+fn debug_command(value: &str) -> Result<Option<String>, String> {
+    keyword(if value.eq_ignore_ascii_case("local") { "no" } else { value })
+}
+
+/// Redis's default is above the largest value that Quorate stores.
+fn value_max(value: &str) -> Result<Option<String>, String> {
+    let bytes = quorate_common::config::units::size(value)?;
+    Ok((bytes < quorate_base::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
+}
+
+/// Redis counts microseconds, and disables the log with a negative number.
+fn slow_log(value: &str) -> Result<Option<String>, String> {
+    let micros: i64 = value.parse().map_err(|_| format!("`{value}` is not a number of microseconds"))?;
+    let ms = u64::try_from(micros).map_or(0, |micros| micros.div_ceil(1000).max(1));
+    Ok(Some(format!("{ms}ms")))
+}
+
+fn log_level(value: &str) -> Result<Option<String>, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "debug" => keyword("debug"),
+        "verbose" | "notice" => Ok(None),
+        "warning" => keyword("warn"),
+        "nothing" => keyword("off"),
+        _ => Err(format!("`{value}` is not debug, verbose, notice, warning or nothing")),
+    }
+}

@@ -1,0 +1,54 @@
+//! Generates the tables of `docs/reference/redis-configuration.md` from the table of directives.
+
+use super::directives::{DIRECTIVES, Mapping, Outcome};
+
+const INTRODUCTION: &str = "\
+A node reads the configuration of a Redis if the binary is invoked as `redis-server` or `valkey-server`, or with
+`quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md) shows how.
+Each directive has one of three outcomes. An unknown directive stops the start.
+
+These settings have the lowest [precedence](configuration.md#precedence). They include Redis's defaults: port 6379 on all IPv4
+addresses without TLS, protected mode, the eviction policy `noeviction`, and the working directory as the data directory. The Redis
+Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of directives that precede all others.
+
+- `maxmemory 0` selects the default of `memory-max`, because a node always has a limit. The limit also covers the log's cache.
+- `maxmemory-policy`, `notify-keyspace-events`, `requirepass` and the users seed a new cluster. Change them later with
+  `CONFIG SET` and `ACL SETUSER`. A node logs a warning if its configuration differs from the cluster.
+- `bind` selects one address. Optional addresses such as `-::1` are left out, and so are `::1` and `::` beside an IPv4 address.
+  Any other second address stops the start, and so does a `tls-port` beside a `port`.
+- With `tls-port`, the certificate also applies to the HTTP and peer ports, and a `tls-ca-cert-file` is required.
+- `unixsocketperm` protects only the socket. The HTTP and peer ports are open to all users of the machine or container.
+- `proto-max-bulk-len` can only lower `value-max`.
+- `appendonly` still decides which file a new node imports if it finds both a dump and an append-only file.
+";
+
+/// Returns the page without its heading.
+pub(crate) fn body() -> String {
+    let mut sections = [
+        ("Mapped to a setting", "Setting", 0, String::new()),
+        ("Stopping the start", "Alternative", 0, String::new()),
+        ("Unnecessary", "Reason, which the node logs", 0, String::new()),
+    ];
+    for row in DIRECTIVES {
+        let (section, text) = match row.outcome {
+            Outcome::Mapped(Mapping::Value(setting, _)) => (0, format!("`{setting}`")),
+            Outcome::Mapped(Mapping::Combined(settings)) => (0, settings.to_owned()),
+            Outcome::Refused { unless: [], alternative } => (1, alternative.to_owned()),
+            Outcome::Refused { unless, alternative } => {
+                let values: Vec<String> = unless.iter().map(|value| format!("`\"{value}\"`")).collect();
+                (1, format!("{alternative} (accepted with the value {})", values.join(" or ")))
+            }
+            Outcome::Unnecessary(reason) => (2, reason.to_owned()),
+        };
+        let names: Vec<String> = row.names().map(|name| format!("`{name}`")).collect();
+        let (_, _, count, rows) = &mut sections[section];
+        *count += names.len();
+        *rows += &format!("| {} | {text} |\n", names.join(", "));
+    }
+    let mut page = INTRODUCTION.to_owned();
+    for (title, column, count, rows) in sections {
+        page +=
+            &format!("\n## {title}\n\n{count} directives.\n\n| Directives | {column} |\n|---|---|\n{rows}");
+    }
+    page
+}

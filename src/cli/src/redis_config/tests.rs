@@ -1,0 +1,154 @@
+//! Tests of the translation of Redis's configuration.
+
+use std::collections::BTreeSet;
+
+use quorate_common::config::Config;
+use quorate_common::config::validation::problems;
+use quorate_common::namespace::EvictionPolicy;
+
+use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
+use super::*;
+
+/// Translates a file and flags. `|` separates the flags and their values.
+fn translate(file: &str, flags: &str) -> Result<Translation, String> {
+    let mut reader = Reader::default();
+    reader.read_text(file.as_bytes(), "redis.conf")?;
+    reader.read_command_line(&flags.split_terminator('|').map(str::to_owned).collect::<Vec<_>>())?;
+    translation::translate(&reader.directives)
+}
+
+fn config(file: &str, flags: &str) -> Config {
+    let translation = translate(file, flags).unwrap();
+    load_with_origins(&translation.settings, None, |_| None, |_| None).unwrap().0.node
+}
+
+fn error(file: &str, flags: &str) -> String {
+    translate(file, flags).err().expect("the start is stopped")
+}
+
+fn resp(file: &str) -> Option<String> {
+    config(file, "").resp.map(|address| address.to_string())
+}
+
+#[test]
+fn every_directive_has_one_row_and_maps_to_an_existing_setting() {
+    let mut seen = BTreeSet::new();
+    for name in DIRECTIVES.iter().flat_map(Row::names) {
+        assert!(seen.insert(name), "{name} has two rows");
+        if let Some(Outcome::Mapped(Mapping::Value(setting, _))) = outcome_of(name) {
+            assert!(SETTINGS.iter().any(|known| known.name == setting), "{name}");
+        }
+    }
+}
+
+#[test]
+fn directives_that_restrict_access_are_never_unnecessary() {
+    let restricting = "requirepass user aclfile acl-pubsub-default rename-command protected-mode bind port unixsocketperm \
+        unixsocketgroup tls-port tls-auth-clients tls-auth-clients-user tls-ca-cert-file tls-ca-cert-dir tls-protocols \
+        tls-ciphers tls-ciphersuites enable-debug-command maxclients include";
+    for name in restricting.split_whitespace() {
+        assert!(matches!(outcome_of(name), Some(Outcome::Mapped(_) | Outcome::Refused { .. })), "{name}");
+    }
+}
+
+#[test]
+fn defaults_are_those_of_redis_and_open_only_its_port() {
+    let config = Config { id: 1, ..config("", "") };
+    assert_eq!(problems(&config), [""; 0]);
+    assert_eq!(config.unencrypted_listeners(), [("--resp", "0.0.0.0:6379".parse().unwrap())]);
+    assert_eq!((config.maxmemory_policy, config.protected_mode), (EvictionPolicy::None, true));
+    assert_eq!(problems(&Config { peer: "0.0.0.0:7170".parse().unwrap(), ..config }).len(), 1);
+}
+
+#[test]
+fn flags_override_the_file_and_follow_the_rules_of_redis() {
+    let file =
+        "# it's a comment\r\n  MaxMemory 1gb\nrequirepass \" a\\x41\"\ntimeout 5\ndir /d\nunixsocket r.sock";
+    assert_eq!(config(file, "").requirepass.unwrap().expose(), " aA");
+    let config = config(file, "--save|--maxmemory 100m|--requirepass|--x y|--slowlog-log-slower-than|-1");
+    assert_eq!((config.memory_max, config.timeout, config.slow_log), (100_000_000, 5, 0));
+    assert_eq!(config.requirepass.unwrap().expose(), "--x y");
+    assert_eq!(config.unixsocket.unwrap(), Path::new("/d/r.sock"));
+}
+
+#[test]
+fn quorate_settings_override_directives() {
+    let settings = translate("port 1\ntimeout 5", "").unwrap().settings;
+    let env = |name: &str| (name == "QUORATE_RESP").then(|| "2".to_owned());
+    let node = load_with_origins(&settings, None, env, |_| None).unwrap().0.node;
+    assert_eq!((node.resp.unwrap().port(), node.timeout), (2, 5));
+}
+
+#[test]
+fn bind_never_widens_access() {
+    assert_eq!(resp("bind 127.0.0.1 -::1\nport 1").unwrap(), "127.0.0.1:1");
+    assert_eq!(resp("bind ::1 127.0.0.1").unwrap(), "127.0.0.1:6379");
+    assert_eq!(resp("bind 127.0.0.1 * -::*").unwrap(), "0.0.0.0:6379");
+    assert_eq!(resp("port 0\nunixsocket s"), None);
+    assert_eq!(resp("bind \"\"\nunixsocket s"), None);
+    assert!(error("bind 127.0.0.1 10.0.0.1", "").contains("one address"));
+}
+
+#[test]
+fn tls_port_is_never_unencrypted_and_requires_client_certificates_by_default() {
+    assert!(error("tls-port 1", "").contains("port 0"));
+    assert!(error("tls-port 1\nport 0", "").contains("tls-cert-file"));
+    let files = "tls-cert-file c\ntls-key-file k\ntls-ca-cert-file a";
+    assert_eq!(config(files, "").client_tls(), None);
+    assert_eq!(config(files, "--port|0|--tls-port|1").client_tls().unwrap().ca.unwrap(), Path::new("a"));
+}
+
+#[test]
+fn users_become_the_lines_of_an_acl_file() {
+    let users = config("user a on >p \"(+get ~k)\"", "--user|b|off").acl_users.unwrap();
+    assert_eq!(users.expose(), "user a on >p (+get ~k)\nuser b off\n");
+    assert!(error("user a on \">p +@all\"", "").contains("#HASH"));
+}
+
+#[test]
+fn appendonly_decides_which_file_is_imported_first() {
+    assert_eq!(config("dbfilename d.rdb", "").import_files[0], Path::new("d.rdb"));
+    assert_eq!(
+        config("appendonly yes\nappenddirname a", "").import_files[0],
+        Path::new("a/appendonly.aof.manifest")
+    );
+}
+
+#[test]
+fn errors_name_every_directive_and_its_alternative_but_no_password() {
+    let message =
+        error("replicaof a 1\nrename-command CONFIG hunter2\nrequirpass hunter2", "--requirepass=hunter2");
+    for part in ["replicaof (redis.conf:1)", "QUORATE_SEEDS", "ACL rule", "mean requirepass?", "with a space"]
+    {
+        assert!(message.contains(part) && !message.contains("hunter2"), "{message}");
+    }
+    assert!(error("", "--requirepass").contains("expected one value"));
+    assert!(error("", "--logfile|--requirepass|hunter2").contains("value is missing"));
+    assert!(error("", "--seeds|a:1").contains("QUORATE_SEEDS"));
+    assert!(translate("replicaof NO ONE\ncluster-enabled no", "").is_ok());
+}
+
+#[test]
+fn includes_take_effect_in_place_and_must_end() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in [("1.conf", "port 1\ntimeout 1"), ("2.conf", "port 2"), ("loop", "include loop")] {
+        std::fs::write(dir.path().join(name), text).unwrap();
+    }
+    let start = format!("dir {}\n", dir.path().display());
+    let config = config(&format!("{start}port 3\ninclude *.conf\ntimeout 4"), "");
+    assert_eq!((config.resp.unwrap().port(), config.timeout), (2, 4));
+    assert!(error(&format!("{start}include loop"), "").contains("include itself"));
+    assert!(error(&format!("{start}include missing"), "").contains("cannot read"));
+}
+
+#[test]
+fn printed_file_is_equivalent() {
+    let conf =
+        "requirepass 'a \"b'\nuser a on >p\nuser b off\nmaxmemory 1gb\nsave 60 1\nnotify-keyspace-events Ex";
+    let text = as_file(&translate(conf, "").unwrap());
+    assert!(text.contains("#   save\n"), "{text}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), text).unwrap();
+    let loaded = load_with_origins(&[], Some(file.path()), |_| None, |_| None).unwrap().0;
+    assert_eq!(loaded.node, config(conf, ""));
+}

@@ -1,0 +1,298 @@
+//! Translates the directives of Redis into settings. As in Redis, the last directive of a name wins.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+
+use quorate_common::config::load::{Origin, RawSetting};
+use quorate_common::config::settings::SETTINGS;
+use quorate_common::config::spelling::closest;
+
+use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
+use super::syntax::Directive;
+
+const PORT_DEFAULT: u16 = 6379;
+/// The settings in which Redis's defaults differ from Quorate's, apart from the address.
+const REDIS_DEFAULTS: [(&str, &str); 5] = [
+    ("data-dir", "."),
+    ("resp-cluster", "none"),
+    ("allow-insecure-resp", "yes"),
+    ("protected-mode", "yes"),
+    ("maxmemory-policy", "noeviction"),
+];
+
+/// The equivalent of a Redis configuration. It has no `Debug`, because it contains passwords.
+#[derive(Default)]
+pub(crate) struct Translation {
+    /// The settings that it gives a value.
+    pub(crate) settings: Vec<RawSetting>,
+    /// The names of the directives that have no effect, by reason.
+    pub(crate) unnecessary: BTreeMap<&'static str, Vec<String>>,
+    /// The differences from Redis that need the user's attention.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Translates directives.
+///
+/// # Errors
+/// A message that names every directive that stops the start.
+pub(super) fn translate(directives: &[Directive]) -> Result<Translation, String> {
+    let mut translator = Translator { directives, translation: Translation::default() };
+    for (name, text) in REDIS_DEFAULTS {
+        translator.set(name, Some(text.to_owned()), None);
+    }
+    let mut problems = Vec::new();
+    for directive in directives {
+        if let Err(reason) = translator.apply(directive) {
+            problems.push(format!("{}: {reason}", directive.describe()));
+        }
+    }
+    let rules = [Translator::address, Translator::paths, Translator::import_files, Translator::users];
+    problems.extend(rules.into_iter().filter_map(|rule| rule(&mut translator).err()));
+    if problems.is_empty() { Ok(translator.translation) } else { Err(problems.join("\n")) }
+}
+
+struct Translator<'a> {
+    directives: &'a [Directive],
+    translation: Translation,
+}
+
+impl<'a> Translator<'a> {
+    fn apply(&mut self, directive: &Directive) -> Result<(), String> {
+        match outcome_of(&directive.name).ok_or_else(|| unknown(&directive.name))? {
+            Outcome::Mapped(Mapping::Value(setting, convert)) => {
+                let [value] = &directive.arguments[..] else { return Err(wrong_count(directive)) };
+                self.set(setting, convert(value)?, Some(directive));
+            }
+            Outcome::Mapped(Mapping::Combined(_)) => {
+                let takes_list = ["bind", "user"].contains(&directive.name.as_str());
+                if directive.arguments.is_empty() || directive.arguments.len() > 1 && !takes_list {
+                    return Err(wrong_count(directive));
+                }
+            }
+            Outcome::Unnecessary(reason) => {
+                // A flag without its value takes the next flag for it, which may be --requirepass.
+                if directive.arguments.first().is_some_and(|value| value.starts_with("--")) {
+                    return Err("its value is missing, or looks like a flag".to_owned());
+                }
+                self.skip(directive, reason);
+            }
+            Outcome::Refused { unless, alternative } => {
+                let value = directive.arguments.join(" ");
+                if !unless.iter().any(|harmless| harmless.eq_ignore_ascii_case(&value)) {
+                    return Err(format!("Quorate does not support this; {alternative}"));
+                }
+                self.skip(directive, "Quorate behaves like this anyway");
+            }
+        }
+        Ok(())
+    }
+
+    fn skip(&mut self, directive: &Directive, reason: &'static str) {
+        let names = self.translation.unnecessary.entry(reason).or_default();
+        if !names.contains(&directive.name) {
+            names.push(directive.name.clone());
+        }
+    }
+
+    /// Replaces the text of a setting. Without a directive, the text is Redis's default.
+    fn set(&mut self, name: &'static str, text: Option<String>, directive: Option<&Directive>) {
+        let settings = &mut self.translation.settings;
+        settings.retain(|raw| raw.name != name);
+        if text.is_some() {
+            let origin =
+                directive.map_or(Origin::RedisDefault, |given| Origin::RedisDirective(given.describe()));
+            settings.push(RawSetting { name, text, origin });
+        }
+    }
+
+    fn all(&self, name: &'static str) -> impl DoubleEndedIterator<Item = &'a Directive> + use<'a> {
+        self.directives.iter().filter(move |directive| directive.name == name)
+    }
+
+    fn last(&self, name: &'static str) -> Option<&'a Directive> {
+        self.all(name).next_back()
+    }
+
+    /// Returns the argument of the directive in effect, unless it is empty.
+    fn value(&self, name: &'static str) -> Option<&'a str> {
+        self.last(name)?.arguments.first().map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// Returns an error about the directive in effect.
+    fn problem(&self, name: &'static str, reason: &str) -> String {
+        format!("{}: {reason}", self.last(name).map_or(name.to_owned(), Directive::describe))
+    }
+
+    /// Returns the directory against which Redis resolves relative paths.
+    fn dir(&self) -> PathBuf {
+        self.all("dir").filter_map(|directive| directive.arguments.first()).collect()
+    }
+
+    fn set_path(&mut self, setting: &'static str, name: &'static str) {
+        let path = self.value(name).map(|path| self.dir().join(path).display().to_string());
+        self.set(setting, path, self.last(name));
+    }
+
+    fn port(&self, name: &'static str, default: u16) -> Result<u16, String> {
+        let Some(text) = self.value(name) else { return Ok(default) };
+        text.parse().map_err(|_| self.problem(name, &format!("`{text}` is not a port from 0 to 65535")))
+    }
+
+    fn address(&mut self) -> Result<(), String> {
+        let (port, directive) = match (self.port("port", PORT_DEFAULT)?, self.port("tls-port", 0)?) {
+            (port, 0) => (port, "port"),
+            (0, port) => {
+                self.tls()?;
+                (port, "tls-port")
+            }
+            _ => {
+                let reason =
+                    "a node has one Redis port, with or without TLS; set `port 0`, or remove tls-port";
+                return Err(self.problem("tls-port", reason));
+            }
+        };
+        let address =
+            self.bind_address()?.filter(|_| port != 0).map(|ip| SocketAddr::new(ip, port).to_string());
+        if address.is_none() && self.value("unixsocket").is_none() {
+            return Err(
+                self.problem("port", "no client could connect; set a port and a bind address, or unixsocket")
+            );
+        }
+        let directive = self.last(directive).or(self.last("bind"));
+        self.set("resp", Some(address.unwrap_or_else(|| "none".to_owned())), directive);
+        Ok(())
+    }
+
+    /// Chooses one of the addresses of `bind`. That never admits a client which Redis would not have admitted.
+    fn bind_address(&mut self) -> Result<Option<IpAddr>, String> {
+        let Some(bind) = self.last("bind") else { return Ok(Some(Ipv4Addr::UNSPECIFIED.into())) };
+        let mut addresses = Vec::new();
+        for word in bind.arguments.iter().flat_map(|argument| argument.split_whitespace()) {
+            let host = word.strip_prefix('-').unwrap_or(word);
+            match (resolve(host), host != word) {
+                (Some(ip), is_optional) => addresses.push((ip, is_optional)),
+                (None, true) => {}
+                (None, false) => return Err(self.problem("bind", &format!("`{host}` is not an address"))),
+            }
+        }
+        addresses.sort_by_key(|(ip, is_optional)| (*is_optional, ip.is_ipv6(), !ip.is_unspecified()));
+        let Some(&(chosen, _)) = addresses.first() else { return Ok(None) };
+        for (ip, is_optional) in addresses {
+            let is_covered = ip == chosen || chosen.is_unspecified() && ip.is_ipv4() == chosen.is_ipv4();
+            if is_covered || is_optional {
+                continue;
+            }
+            if !(ip.is_ipv6() && (ip.is_loopback() || ip.is_unspecified())) {
+                let reason = format!(
+                    "a node listens on one address, not on both {chosen} and {ip}; keep one, or use 0.0.0.0 and a firewall"
+                );
+                return Err(self.problem("bind", &reason));
+            }
+            let warning = self
+                .problem("bind", &format!("a node listens on one address, so it uses {chosen} and not {ip}"));
+            self.translation.warnings.push(warning);
+        }
+        Ok(Some(chosen))
+    }
+
+    fn tls(&mut self) -> Result<(), String> {
+        // Without a certificate, the port would be unencrypted.
+        if self.value("tls-cert-file").is_none() {
+            return Err(self.problem("tls-port", "it needs tls-cert-file and tls-key-file"));
+        }
+        self.set_path("tls-cert", "tls-cert-file");
+        self.set_path("tls-key", "tls-key-file");
+        self.set_path("tls-ca", "tls-ca-cert-file");
+        let client_auth = match self.value("tls-auth-clients").unwrap_or("yes").to_ascii_lowercase().as_str()
+        {
+            "yes" => "required",
+            "no" | "optional" => "off",
+            _ => return Err(self.problem("tls-auth-clients", "expected yes, no or optional")),
+        };
+        self.set("tls-client-auth", Some(client_auth.to_owned()), self.last("tls-auth-clients"));
+        Ok(())
+    }
+
+    fn paths(&mut self) -> Result<(), String> {
+        if let Some(dir) = self.last("dir") {
+            self.set("data-dir", Some(self.dir().display().to_string()), Some(dir));
+        }
+        self.set_path("unixsocket", "unixsocket");
+        self.set_path("acl-file", "aclfile");
+        Ok(())
+    }
+
+    /// If both kinds of file exist, the one that Redis would load is imported. The other may be much older.
+    fn import_files(&mut self) -> Result<(), String> {
+        let names = ["dbfilename", "appenddirname", "appendfilename"];
+        if let Some(name) =
+            names.into_iter().find(|name| self.value(name).is_some_and(|file| file.contains(',')))
+        {
+            return Err(self.problem(name, "the name must not contain a comma; rename the file"));
+        }
+        let dump = self.value("dbfilename").unwrap_or("dump.rdb");
+        let log = self.value("appendfilename").unwrap_or("appendonly.aof");
+        let logs = format!("{}/{log}.manifest,{log}", self.value("appenddirname").unwrap_or("appendonlydir"));
+        let files = match self.value("appendonly").unwrap_or("no").to_ascii_lowercase().as_str() {
+            "yes" => format!("{logs},{dump}"),
+            "no" => format!("{dump},{logs}"),
+            _ => return Err(self.problem("appendonly", "expected yes or no")),
+        };
+        let directive = names.into_iter().chain(["appendonly"]).find_map(|name| self.last(name));
+        self.set("import-files", Some(files), directive);
+        Ok(())
+    }
+
+    fn users(&mut self) -> Result<(), String> {
+        let mut lines = String::new();
+        for directive in self.all("user") {
+            // An ACL file has no quotes, so such an argument would become several rules.
+            let is_selector =
+                |rule: &str| rule.starts_with('(') && rule.ends_with(')') && !rule.contains(['\n', '\r']);
+            if directive.arguments.iter().any(|rule| rule.contains(char::is_whitespace) && !is_selector(rule))
+            {
+                let reason = "a rule contains a space; give such a password as its SHA-256 hash, #HASH";
+                return Err(format!("{}: {reason}", directive.describe()));
+            }
+            lines += &format!("user {}\n", directive.arguments.join(" "));
+        }
+        if !lines.is_empty() && self.value("aclfile").is_some() {
+            return Err(self.problem(
+                "user",
+                "as in Redis, it cannot be combined with aclfile; move the user to that file",
+            ));
+        }
+        self.set("acl-users", Some(lines).filter(|lines| !lines.is_empty()), self.last("user"));
+        Ok(())
+    }
+}
+
+fn resolve(host: &str) -> Option<IpAddr> {
+    match host {
+        "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+        "::*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+        _ => (host, 0).to_socket_addrs().ok()?.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6),
+    }
+}
+
+fn wrong_count(directive: &Directive) -> String {
+    format!("expected one value, but found {}", directive.arguments.len())
+}
+
+fn unknown(name: &str) -> String {
+    if name.contains('=') {
+        return "separate the name and the value with a space".to_owned();
+    }
+    if let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) {
+        return format!(
+            "this is a setting of Quorate, not a directive of Redis; set the variable {}",
+            setting.env()
+        );
+    }
+    let known: Vec<&str> = DIRECTIVES.iter().flat_map(Row::names).collect();
+    match closest(name, &known) {
+        Some(similar) => format!("unknown directive; did you mean {similar}?"),
+        None => "unknown directive; remove it if the application does not depend on it".to_owned(),
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps keys and hash fields from expiring while an append-only file is replayed.
+//!
+//! The commands of such a file ran in the past. If `SET k 1 PXAT …` with a deadline that has since passed deleted the key, a
+//! later `PERSIST k` would lose it, and a later `INCR k` would create it again without a TTL. All deadlines are therefore moved
+//! into the far future during the replay, and moved back afterwards.
+
+use bytes::Bytes;
+use quorate_commands::protocol::parse::Frame;
+use quorate_state::rdb::RdbValue;
+
+/// The distance by which deadlines are moved: a hundred years, in ms.
+const SHIFT_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+/// Later deadlines, from the year 3084 on, are not moved, because they could exceed the range that commands accept.
+const SHIFTED_MS_MAX: u64 = 1 << 45;
+
+/// Returns the deadline to use during the replay.
+pub(super) fn shift(deadline_ms: u64) -> u64 {
+    if deadline_ms <= SHIFTED_MS_MAX { deadline_ms + SHIFT_MS } else { deadline_ms }
+}
+
+/// Returns the original of a deadline, or `None` if it was not moved.
+pub(super) fn unshift(deadline_ms: u64) -> Option<u64> {
+    deadline_ms.checked_sub(SHIFT_MS).filter(|original_ms| *original_ms <= SHIFTED_MS_MAX)
+}
+
+/// Moves the deadlines of the fields of a hash. Returns whether it has any.
+pub(super) fn shift_fields(value: &mut RdbValue) -> bool {
+    let RdbValue::Collection(collection) = value else { return false };
+    collection.shift_field_deadlines(SHIFT_MS as i64);
+    collection.field_deadline().is_some()
+}
+
+/// Moves the deadlines in a command. Returns whether it sets deadlines of hash fields.
+///
+/// Redis and Valkey log TTLs as deadlines, with one of these commands.
+pub(super) fn shift_command(frame: &mut Frame) -> bool {
+    let name = frame[0].to_ascii_lowercase();
+    let position = |keyword: &str, from: usize| {
+        (from..frame.len()).find(|&at| frame[at].eq_ignore_ascii_case(keyword.as_bytes()))
+    };
+    let after_option = |from: usize| position("pxat", from).or(position("exat", from)).map(|at| at + 1);
+    let at = match &name[..] {
+        b"pexpireat" | b"hpexpireat" => Some(2),
+        b"set" => after_option(3),
+        b"hsetex" | b"hgetex" => {
+            after_option(2).filter(|&at| position("fields", 2).is_some_and(|fields| at < fields))
+        }
+        b"msetex" => number(frame, 1)
+            .and_then(|keys| after_option((keys as usize).saturating_mul(2).saturating_add(2))),
+        // 0 stands for no TTL.
+        b"restore" => position("absttl", 4).map(|_| 2).filter(|&at| number(frame, at) != Some(0)),
+        _ => None,
+    };
+    if let Some((at, deadline)) = at.and_then(|at| Some((at, number(frame, at)?))) {
+        // Argument 1 is a key.
+        let unit_ms = if at > 2 && frame[at - 1].eq_ignore_ascii_case(b"exat") { 1000 } else { 1 };
+        frame[at] = (shift(deadline.saturating_mul(unit_ms)) / unit_ms).to_string().into();
+    }
+    match &name[..] {
+        b"hpexpireat" | b"hsetex" | b"hgetex" => at.is_some(),
+        b"restore" => frame.get_mut(3).is_some_and(shift_payload),
+        _ => false,
+    }
+}
+
+fn shift_payload(payload: &mut Bytes) -> bool {
+    // `RESTORE` itself reports an invalid payload.
+    let Ok(mut value) = RdbValue::load_for_import(payload) else { return false };
+    let has_deadlines = shift_fields(&mut value);
+    if has_deadlines {
+        *payload = value.dump().into();
+    }
+    has_deadlines
+}
+
+fn number(frame: &Frame, at: usize) -> Option<u64> {
+    std::str::from_utf8(frame.get(at)?).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_deadlines_are_moved() {
+        for command in [
+            "PEXPIREAT 7 @",
+            "SET pxat pxat PXAT @",
+            "SET k pxat",
+            "MSETEX 2 a pxat 7 7 PXAT @",
+            "HPEXPIREAT k @ FIELDS 1 7",
+            "HSETEX k PXAT @ FIELDS 1 f 7",
+            "HSETEX k FIELDS 1 pxat 7",
+            "RESTORE k @ payload ABSTTL",
+            "RESTORE k 0 payload ABSTTL",
+            "RESTORE k 7 payload",
+        ] {
+            let frame = |deadline_ms: u64| -> Frame {
+                command.split(' ').map(|word| word.replace('@', &deadline_ms.to_string()).into()).collect()
+            };
+            let mut shifted = frame(7);
+            shift_command(&mut shifted);
+            assert_eq!(shifted, frame(shift(7)), "{command}");
+        }
+        let mut in_seconds: Frame = ["MSETEX", "1", "k", "v", "EXAT", "7"].map(Into::into).to_vec();
+        shift_command(&mut in_seconds);
+        assert_eq!(number(&in_seconds, 5), Some(shift(7000) / 1000));
+        assert_eq!([shift(7), 7, shift(u64::MAX)].map(unshift), [Some(7), None, None]);
+    }
+}

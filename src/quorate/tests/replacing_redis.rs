@@ -1,0 +1,199 @@
+//! The binary as `redis-server`: Redis's flags, the settings that they need, and the import of Redis's files.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+
+use quorate_util::clock::wall_ms;
+use serde_json::Value;
+
+use crate::support::{ROOT, Redis, eventually, request};
+
+const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
+
+/// The binary under the name `redis-server`. It is killed when this is dropped.
+struct RedisServer {
+    child: Child,
+    log: mpsc::Receiver<String>,
+    resp: SocketAddr,
+}
+
+fn command(dir: &Path, flags: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.arg0("redis-server").args(flags.split_whitespace()).current_dir(dir).env_remove("QUORATE_LOG");
+    command.envs(["QUORATE_RESP", "QUORATE_HTTP", "QUORATE_PEER"].map(|name| (name, "127.0.0.1:0")));
+    command.envs([("QUORATE_LOG_FORMAT", "json"), ("QUORATE_LOG_SEGMENT", "4MiB")]);
+    command
+}
+
+impl RedisServer {
+    fn start(mut command: Command) -> Self {
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let (sender, log) = mpsc::channel();
+        std::thread::spawn(move || lines.for_each(|line| drop(sender.send(line))));
+        let mut server = Self { child, log, resp: ([0, 0, 0, 0], 0).into() };
+        let line: Value = serde_json::from_str(&server.wait_for_log("serving the Redis protocol")).unwrap();
+        server.resp = line["fields"]["resp"].as_str().unwrap().parse().unwrap();
+        server
+    }
+
+    fn wait_for_log(&self, text: &str) -> String {
+        let mut skipped = Vec::new();
+        for line in &self.log {
+            if line.contains(text) {
+                return line;
+            }
+            skipped.push(line);
+        }
+        panic!("the node exited without logging {text:?}: {skipped:#?}");
+    }
+
+    async fn ready(&self) -> Redis {
+        self.wait_for_log("ready to accept requests");
+        Redis::connect(self.resp).await
+    }
+}
+
+impl Drop for RedisServer {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn dump(name: &str) -> Vec<u8> {
+    fs::read(format!("{ROOT}/cluster-tests/data/rdb/{name}.rdb")).unwrap()
+}
+
+fn write_append_only_dir(dir: &Path, base: &[u8], commands: &[u8]) {
+    fs::create_dir(dir.join("appendonlydir")).unwrap();
+    fs::write(dir.join("appendonlydir/base.rdb"), base).unwrap();
+    fs::write(dir.join("appendonlydir/incr.aof"), commands).unwrap();
+    fs::write(dir.join(MANIFEST), "file base.rdb seq 1 type b\nfile incr.aof seq 1 type i\n").unwrap();
+}
+
+#[tokio::test]
+async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags =
+        "--unixsocket r.sock --unixsocketperm 660 --timeout 1 --notify-keyspace-events Ex --save 60 1";
+    let server = RedisServer::start(command(dir.path(), flags));
+    let mut subscriber = server.ready().await;
+    assert_eq!(subscriber.call("CONFIG GET maxmemory-policy").await, r#"["maxmemory-policy", "noeviction"]"#);
+    assert_eq!(subscriber.call("CONFIG GET notify-*").await, r#"["notify-keyspace-events", "xE"]"#);
+    subscriber.call("SUBSCRIBE c").await;
+
+    let socket = dir.path().join("r.sock");
+    assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
+    let mut idle = UnixStream::connect(&socket).unwrap();
+    idle.write_all(&request("CLIENT INFO")).unwrap();
+    let mut reply = String::new();
+    // Only the timeout ends this read.
+    idle.read_to_string(&mut reply).unwrap();
+    assert!(reply.contains(" addr=127.0.0.1:0 "), "{reply}");
+    assert_eq!(subscriber.call("PING").await, r#"["pong", ""]"#);
+
+    // The killed process leaves its socket behind.
+    drop(server);
+    let server = RedisServer::start(command(dir.path(), &format!("{flags} --maxmemory-policy allkeys-lru")));
+    assert!(server.wait_for_log("only seeds a new cluster").contains("maxmemory-policy"));
+    UnixStream::connect(&socket).unwrap();
+}
+
+#[tokio::test]
+async fn append_only_directory_is_replayed_without_credentials_or_early_expiry() {
+    let dir = tempfile::tempdir().unwrap();
+    let (past, future) = (wall_ms() - 60_000, wall_ms() + 3_600_000);
+    let commands = format!(
+        "SELECT 3; SET kept 1 PXAT {past}; PERSIST kept; SET extended 1 PXAT {past}; PEXPIREAT extended {future}; \
+         SET expired 1 PXAT {past}; INCR expired; HSET h a 1 b 2 c 3; HPEXPIREAT h {past} FIELDS 2 a b; \
+         HPEXPIREAT h {future} FIELDS 1 b; MULTI; RPUSH l x; EXEC; MULTI; RPUSH l uncommitted"
+    );
+    write_append_only_dir(
+        dir.path(),
+        &dump("regular_set"),
+        &commands.split("; ").flat_map(request).collect::<Vec<_>>(),
+    );
+    fs::write(dir.path().join("dump.rdb"), "Redis would not read this file").unwrap();
+    fs::write(dir.path().join("token"), "a-root-token-that-is-long-enough-for-the-node").unwrap();
+    fs::set_permissions(dir.path().join("token"), fs::Permissions::from_mode(0o600)).unwrap();
+    let mut command =
+        command(dir.path(), "--appendonly yes --requirepass secret --maxmemory-policy allkeys-lru");
+    command.envs([("QUORATE_AUTH", "yes"), ("QUORATE_ROOT_TOKEN_FILE", "token")]);
+    let server = RedisServer::start(command);
+    let mut redis = server.ready().await;
+
+    assert!(redis.call("DBSIZE").await.starts_with("-NOAUTH"));
+    assert_eq!(redis.call("AUTH root a-root-token-that-is-long-enough-for-the-node").await, "+OK");
+    assert_eq!(redis.call("CONFIG GET maxmemory-policy").await, r#"["maxmemory-policy", "allkeys-lru"]"#);
+    assert_eq!(redis.call("SCARD regular_set").await, ":6");
+    redis.call("SELECT 3").await;
+    assert_eq!(redis.call("TTL kept").await, ":-1");
+    assert_eq!(redis.call("EXISTS expired").await, ":0");
+    assert_eq!(redis.call("LRANGE l 0 -1").await, r#"["x"]"#);
+    assert_eq!(redis.call("HTTL h FIELDS 2 a c").await, "[:-2, :-1]");
+    for command in ["TTL extended", "HTTL h FIELDS 1 b"] {
+        let ttl: u64 = redis.call(command).await.trim_matches(['[', ':', ']']).parse().unwrap();
+        assert!((3000..=3601).contains(&ttl), "{command}: {ttl}");
+    }
+}
+
+#[tokio::test]
+async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
+    let dir = tempfile::tempdir().unwrap();
+    write_append_only_dir(dir.path(), &dump("regular_set"), &request("INCR n"));
+    // Opening a FIFO without a writer blocks, so this import stops after the commands of the first two files.
+    let (manifest, fifo) = (fs::read_to_string(dir.path().join(MANIFEST)).unwrap(), "appendonlydir/fifo");
+    fs::write(dir.path().join(MANIFEST), format!("{manifest}file fifo seq 2 type i\n")).unwrap();
+    assert!(Command::new("mkfifo").arg(dir.path().join(fifo)).status().unwrap().success());
+    let server = RedisServer::start(command(dir.path(), ""));
+    // This returns once the import has opened the FIFO. Its read then blocks.
+    let writer = fs::File::create(dir.path().join(fifo)).unwrap();
+    assert!(!dir.path().join("node.json").exists());
+    drop((server, writer));
+
+    fs::write(dir.path().join(MANIFEST), &manifest).unwrap();
+    let server = RedisServer::start(command(dir.path(), ""));
+    let increment = async || Some(Redis::connect(server.resp).await.call("INCR n").await);
+    let first =
+        eventually("a reply", async || increment().await.filter(|reply| !reply.starts_with("-LOADING")))
+            .await;
+    assert_eq!(first, ":2");
+    drop(server);
+
+    // This is the state after a crash in the middle of moving the complete import into place.
+    fs::create_dir(dir.path().join("import.complete")).unwrap();
+    fs::rename(dir.path().join("node.json"), dir.path().join("import.complete/node.json")).unwrap();
+    for expected in [":3", ":4"] {
+        let server = RedisServer::start(command(dir.path(), ""));
+        assert_eq!(server.ready().await.call("INCR n").await, expected);
+    }
+    assert_eq!(fs::read(dir.path().join("appendonlydir/base.rdb")).unwrap(), dump("regular_set"));
+}
+
+#[test]
+fn node_does_not_start_without_all_of_the_data() {
+    let whole = dump("regular_set");
+    for (file, content, reason) in [
+        ("dump.rdb", whole[..whole.len() - 5].to_vec(), "truncated"),
+        ("dump.rdb", dump("redis_8_8"), "does not support the type"),
+        ("appendonly.aof", [whole.clone(), request("JSON.SET k . 1")].concat(), "JSON.SET failed"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(file), content).unwrap();
+        let output = command(dir.path(), "").output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && log.contains(reason) && log.contains("--import-files none"),
+            "{log}"
+        );
+        assert!(!dir.path().join("node.json").exists());
+    }
+}
