@@ -20,6 +20,8 @@
 x-node: &node
   image: localhost/quorate
   build: {context: .., dockerfile: deploy/Containerfile}
+  command: [quorate, serve]
+  user: "65532:65532"
   restart: unless-stopped
   stop_grace_period: 15s
   read_only: true
@@ -38,6 +40,7 @@ x-environment: &environment
   QUORATE_BOOTSTRAP_EXPECT: "3"
   QUORATE_ALLOW_INSECURE: "yes"
   QUORATE_MEMORY_MAX: 1GiB
+  QUORATE_LOG_FORMAT: json
 
 services:
   node-1:
@@ -49,7 +52,7 @@ services:
       QUORATE_ADVERTISE_PEER: node-1:7170
       QUORATE_ADVERTISE_RESP: node-1:7270
     ports: ["127.0.0.1:7070:7070", "127.0.0.1:7270:7270"]
-    volumes: ["node-1:/var/lib/quorate"]
+    volumes: ["node-1:/data"]
   node-2:
     <<: *node
     environment:
@@ -59,7 +62,7 @@ services:
       QUORATE_ADVERTISE_PEER: node-2:7170
       QUORATE_ADVERTISE_RESP: node-2:7270
     ports: ["127.0.0.1:7071:7070", "127.0.0.1:7271:7270"]
-    volumes: ["node-2:/var/lib/quorate"]
+    volumes: ["node-2:/data"]
   node-3:
     <<: *node
     environment:
@@ -69,7 +72,7 @@ services:
       QUORATE_ADVERTISE_PEER: node-3:7170
       QUORATE_ADVERTISE_RESP: node-3:7270
     ports: ["127.0.0.1:7072:7070", "127.0.0.1:7272:7270"]
-    volumes: ["node-3:/var/lib/quorate"]
+    volumes: ["node-3:/data"]
 
   prometheus:
     image: docker.io/prom/prometheus:v3.5.0

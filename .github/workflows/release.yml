@@ -35,7 +35,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq procps python3 systemd
+          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq procps python3 redis-tools systemd
       - name: Check that the tag names this version
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
@@ -77,7 +77,7 @@ jobs:
           build=(docker buildx build --file deploy/Containerfile --build-context build=target/binaries)
           for platform in linux/amd64 linux/arm64; do
             "${build[@]}" --platform "$platform" --tag quorate --load .
-            docker run --rm --platform "$platform" quorate version
+            docker run --rm --platform "$platform" quorate quorate version
           done
           version=$(target/binaries/quorate-amd64 version --output raw)
           "${build[@]}" --platform linux/amd64,linux/arm64 --tag "quorate:$version" \

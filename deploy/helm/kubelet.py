@@ -25,8 +25,8 @@ DOMAIN = f"{NAMESPACE}.svc.cluster.local"
 ENTRYPOINT = "/usr/bin/quorate"
 DEADLINE_SECONDS = 120
 # A field that is not emulated must not be ignored silently.
-CONTAINER_FIELDS = {"name", "image", "imagePullPolicy", "securityContext", "args", "env", "envFrom", "ports", "resources",
-                    "volumeMounts", "startupProbe", "livenessProbe", "readinessProbe"}
+CONTAINER_FIELDS = {"name", "image", "imagePullPolicy", "securityContext", "command", "args", "env", "envFrom", "ports",
+                    "resources", "volumeMounts", "startupProbe", "livenessProbe", "readinessProbe"}
 serial_numbers = itertools.count(2)
 
 
@@ -92,6 +92,7 @@ class Pod:
         self.mounts.append(target)
 
     def create_root(self):
+        assert self.container["command"] == [ENTRYPOINT], "the entry point of the image is not emulated"
         self.bind(self.release.binary, ENTRYPOINT)
         for path in [*self.release.libraries, "/proc", "/dev/null", "/dev/urandom"]:
             self.bind(path, path)

@@ -93,6 +93,8 @@ tolerations: {{ toJson . }}
 {{- define "quorate.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- /* The entry point of the image takes the arguments of Redis. */}}
+command: [/usr/bin/quorate]
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
