@@ -34,7 +34,7 @@ pub(super) fn lastsave(call: &Call<'_>) -> Value {
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, only a failure has a reply. Otherwise the connection stays
-/// blocked until the node closes it, so that the client does not go on while the node still serves.
+/// blocked until the node closes it, so that the client does not continue while the node still serves.
 pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
     // `CLIENT UNBLOCK` has ended the wait, but the shutdown continues.
     if call.session.blocked.take().is_some() {
