@@ -33,7 +33,7 @@ awk -F '\t' '!/^#/ { print $1 }' "$here/skip-acl.tsv" >"$work/skip"
 
 singles=()
 for unit in "${units_7[@]}"; do singles+=(--single "unit/$unit"); done
-# The servers run side by side, so all other ports are left to the system.
+# Several servers run at once, so all other ports are left to the system.
 (cd "$suite" && QUORATE_HTTP=127.0.0.1:0 QUORATE_PEER=127.0.0.1:0 QUORATE_RESP_CLUSTER=none \
     ./runtest --clients 1 --timeout 120 --durable --baseport $((20000 + RANDOM % 9000)) --portcount 500 \
     --skipfile "$work/skip" "${singles[@]}") 2>&1 | sed 's/\x1b\[[0-9;]*m//g' >"$work/log" || true

@@ -18,8 +18,8 @@ use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::signals::Signals;
 use quorate_cluster::Starting;
 use quorate_cluster::recovery::lost_wal::LostLog;
+use quorate_common::config::Config;
 use quorate_common::config::settings::LogFormat;
-use quorate_common::config::{Config, Secret};
 use quorate_http::ServedRoutes;
 use quorate_import::first_start::import_redis_files;
 use quorate_net::tls::{ClientListener, Security};
@@ -108,7 +108,7 @@ async fn serve(
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config)?;
     process_setup::fit_connection_limits(&mut config);
-    warn_exposed(&config);
+    startup_report::warn_unencrypted(&config);
     let id = config.id;
     // Log collectors merge stdout into the log, where they expect only JSON.
     let banner = (log_format == LogFormat::Human).then(|| startup_report::banner(&config, http));
@@ -150,40 +150,6 @@ fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     quorate_net::listener::bind(http).with_context(|| {
         format!("cannot listen on {http}; is port {port} taken? --http chooses another address")
     })
-}
-
-/// Warns about insecure listeners at each start, because the operator may have forgotten `--allow-insecure`.
-fn warn_exposed(config: &Config) {
-    let addresses = |open: Vec<(&str, SocketAddr)>| {
-        let open: Vec<String> = open.iter().map(|(_, address)| address.to_string()).collect();
-        (!open.is_empty()).then(|| open.join(", "))
-    };
-    if let Some(addresses) = addresses(config.unencrypted_listeners()) {
-        warn!(
-            addresses,
-            "open to other machines without encryption: let only trusted networks reach these ports"
-        );
-    }
-    let mut open = config.unauthenticated_listeners();
-    open.retain(|(flag, _)| *flag != "--resp" || !protects_default_user(config));
-    if let Some(addresses) = addresses(open) {
-        warn!(
-            addresses,
-            "open to other machines without a password or token: any client that can reach these ports has full access"
-        );
-    }
-}
-
-/// Returns whether the configuration keeps the Redis clients of other machines from being `default` without a password.
-fn protects_default_user(config: &Config) -> bool {
-    let file = config.acl_file.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
-    let users = file.as_deref().or(config.acl_users.as_ref().map(Secret::expose)).unwrap_or_default();
-    let mut users = users.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let has_password = match users.find(|words| words.starts_with(&["user", "default"])) {
-        Some(words) => !words.contains(&"nopass") || words.contains(&"off"),
-        None => config.requirepass.is_some(),
-    };
-    has_password || config.protected_mode
 }
 
 /// Reloads changed certificate files, regularly and at SIGHUP, until it is dropped. Once it exists,

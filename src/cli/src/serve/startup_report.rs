@@ -3,11 +3,13 @@
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_auth::Now;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
 use quorate_common::config::load::{Origin, RawSetting};
 use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_util::clock;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -34,10 +36,43 @@ pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>
     }
     info!(node = node.id(), "ready to accept requests");
     warn_of_outdated_seeds(&node);
+    warn_without_password(&node).await;
     if let Some(banner) = banner {
         // The node keeps serving if stdout is closed.
         let _ = writeln!(std::io::stdout(), "{banner}");
     }
+}
+
+/// Warns about unencrypted listeners at each start, because the operator may have forgotten `--allow-insecure`.
+pub(super) fn warn_unencrypted(config: &Config) {
+    if let Some(addresses) = addresses(&config.unencrypted_listeners()) {
+        warn!(
+            addresses,
+            "open to other machines without encryption: let only trusted networks reach these ports"
+        );
+    }
+}
+
+/// Warns if other machines can connect without a password. The cluster's users decide that, and not the configuration.
+async fn warn_without_password(node: &ClusterNode) {
+    let config = node.config();
+    let mut open = config.unauthenticated_listeners();
+    open.retain(|(flag, _)| *flag == "--http" || !config.protected_mode);
+    let Some(addresses) = addresses(&open) else { return };
+    while node.authenticator().awaits_first_confirmation() {
+        sleep(READY_POLL_INTERVAL).await;
+    }
+    if node.authenticator().anonymous(Now::at(clock::wall_ms(), clock::boot_ms())).is_ok() {
+        warn!(
+            addresses,
+            "open to other machines without a password: any client that can reach these ports has access"
+        );
+    }
+}
+
+fn addresses(listeners: &[(&str, SocketAddr)]) -> Option<String> {
+    let addresses: Vec<String> = listeners.iter().map(|(_, address)| address.to_string()).collect();
+    (!addresses.is_empty()).then(|| addresses.join(", "))
 }
 
 /// Warns if a setting that only seeds a new cluster differs from the cluster's value, because changing it had no effect.

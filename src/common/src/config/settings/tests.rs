@@ -9,6 +9,8 @@ fn every_config_field_is_a_setting() {
     let json = serde_json::to_value(Config::default()).unwrap();
     let mut fields: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
     fields.extend(["log", "log-format", "threads", "shutdown-delay", "drain-timeout", "otlp-endpoint"]);
+    // Secrets are never serialized.
+    fields.extend(["requirepass", "acl-users"]);
     fields.sort_unstable();
     let mut names: Vec<&str> = SETTINGS.iter().map(|s| s.name).collect();
     names.sort_unstable();
