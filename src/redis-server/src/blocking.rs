@@ -123,7 +123,7 @@ pub(crate) struct BlockedCommand {
 /// The outcome of one attempt of a possibly blocking command.
 pub(crate) enum AttemptOutcome {
     Finished(Value),
-    Blocked(BlockedCommand),
+    Blocked(Box<BlockedCommand>),
 }
 
 /// Decides whether a command finishes or blocks after an attempt that started at `attempted_at` and produced
@@ -164,7 +164,7 @@ pub(crate) fn after_attempt(
     blocked.attempted_at = attempted_at;
     match blocked.final_reply {
         Some(last) => AttemptOutcome::Finished(last),
-        None => AttemptOutcome::Blocked(blocked),
+        None => AttemptOutcome::Blocked(Box::new(blocked)),
     }
 }
 

@@ -139,7 +139,7 @@ impl Executor<'_> {
         ) {
             AttemptOutcome::Finished(reply) => Some(reply),
             AttemptOutcome::Blocked(blocked) => {
-                self.session.blocked = Some(blocked);
+                self.session.blocked = Some(*blocked);
                 None
             }
         }
