@@ -122,7 +122,7 @@ pub async fn serve_with_grace_period(
                 biased;
                 () = served => {}
                 // Health checks need no token, so only hyper's timeout ends an idle connection.
-                () = displaced.wait(Duration::MAX) => {}
+                () = displaced.wait(std::future::pending()) => {}
             }
         });
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::limits::USER_CONNECTIONS_PER_FREE;
 
@@ -116,10 +116,12 @@ impl Drop for Ticket {
 
 impl Displaced {
     /// Returns when the connection must close: because another needs its ticket, or because it has not authenticated
-    /// `within` this time. Never returns once it has authenticated or dropped its ticket.
-    pub async fn wait(self, within: Duration) {
-        if let Ok(Err(_)) = timeout(within, self.0).await {
-            pending().await
+    /// when `deadline` completes. Never returns once it has authenticated or dropped its ticket.
+    pub async fn wait(self, deadline: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            closed = self.0 => if closed.is_err() { pending().await },
+            () = deadline => {}
         }
     }
 }
@@ -133,7 +135,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_old_unauthenticated_connections_are_displaced() {
         let (second, is_closed) =
-            (Duration::from_secs(1), |signal: Displaced| signal.wait(Duration::MAX).now_or_never());
+            (Duration::from_secs(1), |signal: Displaced| signal.wait(pending()).now_or_never());
         let admission = Admission::new(2, second);
         let (known, known_signal) = admission.admit().unwrap();
         let (idle, idle_signal) = admission.admit().unwrap();

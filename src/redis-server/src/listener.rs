@@ -10,10 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_auth::Denied;
 use quorate_net::admission::{Admission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_net::listener::{Listener, accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, Identity, Port, RESP_PLAINTEXT_ERROR, Stream};
+use quorate_util::clock;
 use rustix::net::sockopt;
 use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::watch;
@@ -23,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE_PROBES, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
 use crate::server::acl::refresh_clients;
 use crate::session::ListenerKind;
-use crate::{Resp, RespShared, connection};
+use crate::{Resp, RespShared, acl, connection};
 
 const PROTOCOL: &str = "resp";
 const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -92,10 +94,11 @@ impl Resp {
             };
             let (acceptor, shared, stopping) = (acceptor.clone(), self.shared.clone(), watcher.clone());
             connections.spawn(async move {
+                let waiting = shared.clone();
                 tokio::select! {
                     biased;
                     () = handshake_and_serve(stream, ticket, acceptor, listener_kind, shared, stopping) => {}
-                    () = displaced.wait(RESP_AUTH_TIMEOUT) => {}
+                    () = displaced.wait(auth_deadline(&waiting)) => {}
                 }
             });
         };
@@ -126,6 +129,17 @@ async fn sample_rates(shared: &RespShared) {
     loop {
         shared.metrics.sample_rates(Instant::now());
         sleep(RESP_RATE_INTERVAL).await;
+    }
+}
+
+/// Returns when a client has had its time to authenticate. A node that is starting cannot tell yet whether it must.
+async fn auth_deadline(shared: &RespShared) {
+    loop {
+        sleep(RESP_AUTH_TIMEOUT).await;
+        let anonymous = shared.node().map(|node| node.authenticator().anonymous(acl::now(clock::wall_ms())));
+        if shared.config.auth || matches!(anonymous, Some(Err(Denied::Missing))) {
+            return;
+        }
     }
 }
 
