@@ -209,7 +209,10 @@ impl Connection {
         let has_commands = !frames.is_empty() || protocol_error.is_some();
         self.execute(&frames, signals).await?;
         match protocol_error {
-            Some(error) if error.ends_connection() => return Err(CloseReason::Malformed(error)),
+            Some(error) if error.ends_connection() => {
+                let error = if self.needs_auth() { error.before_authentication() } else { error };
+                return Err(CloseReason::Malformed(error));
+            }
             Some(error) => self.reject(error),
             None => {}
         }

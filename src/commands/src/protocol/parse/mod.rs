@@ -39,6 +39,12 @@ pub enum ProtocolError {
     /// The length of an argument is not a number, is negative, or is too large.
     #[error("Protocol error: invalid bulk length")]
     BulkLength,
+    /// Like `MultibulkLength`, under the limits for a client that has not authenticated.
+    #[error("Protocol error: unauthenticated multibulk length")]
+    UnauthenticatedMultibulkLength,
+    /// Like `BulkLength`, under the limits for a client that has not authenticated.
+    #[error("Protocol error: unauthenticated bulk length")]
+    UnauthenticatedBulkLength,
     /// An argument does not begin with `$`.
     #[error("Protocol error: expected '$', got '{}'", char::from(*.0))]
     NoBulk(u8),
@@ -75,6 +81,15 @@ impl ProtocolError {
     /// command.
     pub const fn ends_connection(self) -> bool {
         !matches!(self, Self::LongArgument | Self::LongCommand)
+    }
+
+    /// Returns the error for a client that has not authenticated, which tells it the likely cause.
+    pub const fn before_authentication(self) -> Self {
+        match self {
+            Self::MultibulkLength => Self::UnauthenticatedMultibulkLength,
+            Self::BulkLength => Self::UnauthenticatedBulkLength,
+            other => other,
+        }
     }
 }
 
