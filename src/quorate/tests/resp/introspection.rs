@@ -180,7 +180,7 @@ async fn every_subcommand_that_is_listed_is_served() {
         // As in Redis, these reply with "unknown subcommand or wrong number of arguments" to an unknown option.
         let arguments = match name {
             "xgroup|create" | "xgroup|setid" => "a b 0",
-            "xinfo|stream" => "a",
+            "xinfo|stream" | "acl|cat" | "acl|genpass" | "acl|log" => "a",
             "function|flush" | "function|restore" => "sync",
             _ => "a b c d e",
         };

@@ -165,9 +165,9 @@ async fn resigned_master_hands_over_to_a_node_that_has_not_resigned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_token_may_use_sentinel_and_no_client_may_publish_its_events() {
+async fn sentinel_events_need_no_rule_and_no_client_may_publish_them() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("t", &["metrics"]).await;
+    let (_, token) = secured.token("t", &["+sentinel +subscribe +psubscribe"]).await;
     let mut redis = secured.redis(&token).await;
     assert_eq!(redis.call(GET_ADDRESS).await, address_reply(secured.cluster.servers[0].resp));
     assert!(redis.call("PSUBSCRIBE *").await.starts_with("-NOPERM "));

@@ -139,8 +139,12 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
         let write = "redis.call('RPUSH', KEYS[1], 'x') return redis.call('INCR', KEYS[2])";
         for (command, token) in [("EVAL_RO", AuthCluster::root()), ("EVAL", &read_only)] {
             let mut reader = cluster.redis_as(1, token).await;
-            let script = script.clone();
-            let reading = tokio::spawn(async move { reader.call_args(&[command, &script, "1", "a"]).await });
+            // As in Redis, `EVAL` needs to write the keys that it declares.
+            let (script, keys) = match command {
+                "EVAL" => (script.replace("KEYS", "ARGV"), "0"),
+                _ => (script.clone(), "1"),
+            };
+            let reading = tokio::spawn(async move { reader.call_args(&[command, &script, keys, "a"]).await });
             let mut written = 0;
             while !reading.is_finished() {
                 written = writer.call_args(&["EVAL", write, "2", "a", "b"]).await[1..].parse().unwrap();
