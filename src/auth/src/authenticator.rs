@@ -209,8 +209,10 @@ impl Authenticator {
         {
             return self.check_current(&caller, now).map(|()| caller);
         }
-        // A deleted token must not pass for the user `default` merely because that accepts any password.
-        let is_accepted = |user: &Caller| has_password(user) || token.is_none() && self.is_open(user);
+        // A deleted token must not pass for the user `default` merely because that accepts any password. A cluster
+        // that has never had users accepts another cluster's token, which a mirror or a restore sends to both.
+        let may_be_deleted = token.is_some() && known.version > 0;
+        let is_accepted = |user: &Caller| has_password(user) || !may_be_deleted && self.is_open(user);
         let caller = known.caller_named(name).filter(is_accepted);
         if caller.as_ref().is_none_or(|caller| caller.0.basis == Basis::Registry) && !self.is_confirmed(now) {
             return Err(Denied::Unconfirmed);

@@ -236,6 +236,16 @@ fn token_needs_matching_id_and_secret_and_expires() {
 }
 
 #[test]
+fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
+    let (authenticator, token) = (authenticator(), new_token(1, &[7; 32]));
+    let sign_in = || authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0));
+    authenticator.confirm(0);
+    assert_eq!(sign_in().unwrap().name(), DEFAULT_USER);
+    authenticator.update(2, registry(&[]));
+    assert_eq!(sign_in().err(), Some(Denied::Invalid));
+}
+
+#[test]
 fn rate_limit_throttles_only_its_user() {
     let (authenticator, mut slow, other) = (authenticator(), user("a", "on"), user("bb", "on"));
     slow.operations_per_second = Some(10);
