@@ -117,7 +117,7 @@ pub(super) async fn accept_all(
         shared.context.spawn(async move {
             tokio::select! {
                 biased;
-                () = displaced.wait(Duration::MAX) => {}
+                () = displaced.wait(std::future::pending()) => {}
                 () = serve(peer, stream, handler, permit, ticket) => {}
             }
         });
