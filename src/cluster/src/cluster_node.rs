@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::admin_requests::AdminRequest;
 use crate::backup::Backups;
 use crate::control_plane::ControlPlane;
+use crate::followers::FollowerCount;
 use crate::health::consistency::ConsistencyChecks;
 use crate::health::events::Events;
 use crate::health::key_stats::KeyReports;
@@ -53,6 +54,17 @@ impl Deref for ClusterNode {
 }
 
 impl ClusterNode {
+    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a leader does not
+    /// respond promptly, the count is that of a majority, which has every acknowledged write.
+    pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
+        FollowerCount::begin(self, &self.control.admin, is_included).await
+    }
+
+    /// Waits until `count` has reached `required`, which may be never. The count is current if the wait is cancelled.
+    pub async fn await_followers(&self, count: &mut FollowerCount, required: usize) {
+        count.wait_for(&self.control.admin, required).await;
+    }
+
     /// Transfers all leaderships, stops every group and flushes the log. The node serves no requests
     /// afterwards.
     pub async fn shutdown(&self) {

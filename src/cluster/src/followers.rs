@@ -7,13 +7,13 @@
 use futures_util::future::join_all;
 use quorate_base::GroupId;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::Storage;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
-use crate::cluster_node::ClusterNode;
 use crate::limits::{FOLLOWERS_RETRY_PAUSE, FOLLOWERS_WAIT, VIEW_TIMEOUT};
 
 /// How many followers are known to have the writes that some groups had acknowledged when the count began.
@@ -26,13 +26,6 @@ struct GroupFollowers {
     /// An index that covers the writes, once a leader has reported one.
     index: Option<u64>,
     count: usize,
-}
-
-impl FollowerCount {
-    /// Returns the smallest number of followers in any of the groups.
-    pub fn get(&self) -> usize {
-        self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
-    }
 }
 
 impl GroupFollowers {
@@ -49,30 +42,36 @@ impl GroupFollowers {
     }
 }
 
-impl ClusterNode {
-    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a leader does not
-    /// respond promptly, the count is that of a majority, which has every acknowledged write.
-    pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
-        let metadata = self.requests().router.metadata();
+impl FollowerCount {
+    /// Returns the smallest number of followers in any of the groups.
+    pub fn get(&self) -> usize {
+        self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
+    }
+
+    pub(crate) async fn begin(
+        node: &Node,
+        admin: &AdminClient,
+        is_included: impl Fn(GroupId) -> bool,
+    ) -> Self {
+        let metadata = node.requests().router.metadata();
         let all = metadata.iter().flat_map(|metadata| metadata.groups.keys().copied());
         let mut groups: Vec<GroupId> = all.filter(|group| *group != META_GROUP).collect();
         if groups.iter().any(|group| is_included(*group)) {
             groups.retain(|group| is_included(*group));
         }
-        let count = self.storage().guaranteed_followers();
+        let count = node.storage().guaranteed_followers();
         let mut groups: Vec<_> =
             groups.into_iter().map(|group| GroupFollowers { group, index: None, count }).collect();
         let deadline = Instant::now() + VIEW_TIMEOUT;
-        join_all(groups.iter_mut().map(|followers| followers.update(&self.control.admin, 0, deadline))).await;
-        FollowerCount(groups)
+        join_all(groups.iter_mut().map(|followers| followers.update(admin, 0, deadline))).await;
+        Self(groups)
     }
 
-    /// Waits until `count` has reached `wanted`, which may be never. The count is current if the wait is cancelled.
-    pub async fn await_followers(&self, count: &mut FollowerCount, wanted: usize) {
-        let waits = count.0.iter_mut().map(|followers| async move {
-            while followers.count < wanted {
+    pub(crate) async fn wait_for(&mut self, admin: &AdminClient, required: usize) {
+        let waits = self.0.iter_mut().map(|followers| async move {
+            while followers.count < required {
                 let deadline = Instant::now() + FOLLOWERS_WAIT + VIEW_TIMEOUT;
-                if !followers.update(&self.control.admin, followers.count + 1, deadline).await {
+                if !followers.update(admin, followers.count + 1, deadline).await {
                     sleep(FOLLOWERS_RETRY_PAUSE).await;
                 }
             }
