@@ -48,7 +48,7 @@ impl Right {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     name: String,
-    /// Tells the user from an earlier one with the same name.
+    /// Distinguishes the user from an earlier one with the same name.
     id: u64,
     is_enabled: bool,
     /// The hashes of the passwords, or `None` if any password is accepted (`nopass`).

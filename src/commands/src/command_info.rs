@@ -56,7 +56,7 @@ pub enum BeginSearch {
     Index(i64),
     /// The keys start after this keyword, which is searched for from the given index.
     Keyword(&'static str, i64),
-    /// Only the command can tell.
+    /// No general rule describes them.
     Unknown,
 }
 
@@ -82,7 +82,7 @@ pub enum FindKeys {
         /// The step from one key to the next.
         step: i64,
     },
-    /// Only the command can tell.
+    /// No general rule describes them.
     Unknown,
 }
 

@@ -210,8 +210,8 @@ impl BlockedCommand {
         let woken = async {
             match &mut self.awaited {
                 Awaited::Elements => {}
-                Awaited::Followers(count, wanted) => {
-                    return Box::pin(node.await_followers(count, *wanted)).await;
+                Awaited::Followers(count, required) => {
+                    return Box::pin(node.await_followers(count, *required)).await;
                 }
                 Awaited::Shutdown => return std::future::pending().await,
             }

@@ -132,7 +132,7 @@ async fn sample_rates(shared: &RespShared) {
     }
 }
 
-/// Returns when a client has had its time to authenticate. A node that is starting cannot tell yet whether it must.
+/// Returns when a client has had its time to authenticate. A node that is starting does not know yet whether it must.
 async fn auth_deadline(shared: &RespShared) {
     loop {
         sleep(RESP_AUTH_TIMEOUT).await;

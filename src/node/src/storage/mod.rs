@@ -55,7 +55,7 @@ pub struct MemoryUsage {
     pub system_bytes: Option<u64>,
 }
 
-/// How a client has told the node to stop.
+/// How a client has requested the node to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopRequest {
     /// As after a signal.
@@ -355,12 +355,12 @@ impl Storage {
         self.draining.load(Ordering::Acquire)
     }
 
-    /// Tells the owner of the node to shut it down.
+    /// Requests the owner of the node to shut it down.
     pub fn request_stop(&self, request: StopRequest) {
         self.stop_request.send_replace(Some(request));
     }
 
-    /// Waits until a client has told the node to stop, and returns the latest request.
+    /// Waits until a client has requested a shutdown, and returns the latest request.
     pub async fn stop_requested(&self) -> StopRequest {
         let mut requests = self.stop_request.subscribe();
         let request = requests.wait_for(Option::is_some).await;

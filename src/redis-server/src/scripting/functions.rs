@@ -124,7 +124,7 @@ fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
 /// permissions of its caller.
 fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     let is_held =
-        |held: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && held.contains(&namespace);
+        |own: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && own.contains(&namespace);
     if call.session.caller.as_ref().is_some_and(|caller| caller.namespaces().is_none_or(is_held)) {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use crate::session::WriteScope;
 
 /// The arguments of `WAIT`.
 struct WaitOptions {
-    wanted: usize,
+    required: usize,
     deadline: Option<Instant>,
 }
 
@@ -26,7 +26,7 @@ impl WaitOptions {
         let timeout_ms = u64::try_from(timeout).map_err(|_| Value::err("timeout is negative"))?;
         let deadline = Instant::now().checked_add(Duration::from_millis(timeout_ms));
         Ok(Self {
-            wanted: usize::try_from(replicas).unwrap_or(0),
+            required: usize::try_from(replicas).unwrap_or(0),
             deadline: deadline.filter(|_| timeout_ms > 0),
         })
     }
@@ -39,9 +39,9 @@ pub(crate) async fn attempt(call: &mut Call<'_>) -> Option<Value> {
         return Some(blocked.reply_to_wait());
     }
     match count_followers(call).await {
-        Ok((WaitOptions { wanted, deadline }, count)) if count.get() < wanted => {
+        Ok((WaitOptions { required, deadline }, count)) if count.get() < required => {
             call.session.blocked =
-                Some(BlockedCommand::without_keys(Awaited::Followers(count, wanted), deadline));
+                Some(BlockedCommand::without_keys(Awaited::Followers(count, required), deadline));
             None
         }
         Ok((_, count)) => Some(Value::count(count.get())),

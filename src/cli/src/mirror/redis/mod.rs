@@ -237,17 +237,17 @@ impl RedisMirror {
     }
 
     async fn copy_libraries(&self, server: &RedisServer) -> Result<(), RedisError> {
-        let wanted = self.source.database_libraries(self.selection.first_namespace()).await;
-        let wanted: BTreeSet<Bytes> = wanted.map_err(source_failed)?.into_iter().collect();
+        let expected = self.source.database_libraries(self.selection.first_namespace()).await;
+        let expected: BTreeSet<Bytes> = expected.map_err(source_failed)?.into_iter().collect();
         let present = libraries_of(server).await?;
         let (is_current, policy) = match self.owns_libraries() {
-            true => (wanted == present, "FLUSH"),
-            false => (wanted.is_subset(&present), "REPLACE"),
+            true => (expected == present, "FLUSH"),
+            false => (expected.is_subset(&present), "REPLACE"),
         };
         if is_current {
             return Ok(());
         }
-        let dump = dump_libraries(wanted.iter().map(|code| &code[..]));
+        let dump = dump_libraries(expected.iter().map(|code| &code[..]));
         match server.write(0, &Pipeline::of(&[b"FUNCTION", b"RESTORE", &dump, policy.as_bytes()])).await {
             Err(RedisError::Rejected(reply)) => {
                 Err(RedisError::Failed(Failure::error("The Redis refuses the function libraries", reply)))

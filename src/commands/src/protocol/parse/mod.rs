@@ -83,7 +83,7 @@ impl ProtocolError {
         !matches!(self, Self::LongArgument | Self::LongCommand)
     }
 
-    /// Returns the error for a client that has not authenticated, which tells it the likely cause.
+    /// Returns the error for a client that has not authenticated, which names the likely cause.
     pub const fn before_authentication(self) -> Self {
         match self {
             Self::MultibulkLength => Self::UnauthenticatedMultibulkLength,
