@@ -43,6 +43,12 @@ impl UserRegistry {
         self.users.values()
     }
 
+    /// Returns the users that belong in an ACL file. That cannot express an expiry or a rate limit, and loading such a user
+    /// would lift them.
+    pub fn for_file(&self) -> impl Iterator<Item = &User> {
+        self.stored().filter(|user| user.expires_ms.is_none() && user.operations_per_second.is_none())
+    }
+
     /// Returns a stored user.
     pub fn get(&self, name: &str) -> Option<&User> {
         self.users.get(name)
@@ -57,8 +63,13 @@ impl UserRegistry {
 
     /// Returns the user to which the next rules for this name apply, if there is one. The first change of `default` starts
     /// without rights, so that neither a password nor `+@all` implies them.
-    pub fn to_change(&self, name: &str) -> Option<User> {
-        self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default))
+    ///
+    /// # Errors
+    /// If the user holds more than `caller`. That is checked before any rule is applied, because the error of a rule such
+    /// as `<password` would reveal whether the password is right.
+    pub fn to_change(&self, caller: &User, name: &str) -> Result<Option<User>, RegistryError> {
+        self.check_may_alter(caller, name)?;
+        Ok(self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default)))
     }
 
     /// Adds or replaces a user on behalf of `caller`.
@@ -86,7 +97,7 @@ impl UserRegistry {
         Ok(self.users.remove(name).is_some())
     }
 
-    /// Replaces all users with those of an ACL file, on behalf of `caller`. As in Redis, a file without `default` resets it.
+    /// Replaces the users [of a file](Self::for_file) with others, on behalf of `caller`. As in Redis, a file without `default` resets it.
     ///
     /// # Errors
     /// If the caller may not make one of the changes. The registry must then be discarded.
@@ -94,7 +105,7 @@ impl UserRegistry {
         if self.users.contains_key(DEFAULT_USER) && !users.iter().any(|user| user.name() == DEFAULT_USER) {
             users.push(User::redis_default());
         }
-        let mut dropped: Vec<String> = self.users.keys().cloned().collect();
+        let mut dropped: Vec<String> = self.for_file().map(|user| user.name().to_owned()).collect();
         dropped.retain(|name| !users.iter().any(|user| user.name() == name));
         for name in dropped {
             self.remove(caller, &name)?;
@@ -109,18 +120,18 @@ impl UserRegistry {
         Ok(())
     }
 
-    /// Adds the users of a configuration, unless that has happened before. It replaces no user.
+    /// Adds the users of a configuration, unless that has happened before. It replaces no user. An unchanged `default` is
+    /// seeded at any time, so that a password that is configured later does not leave the cluster open.
     pub fn seed(&mut self, users: &[User]) {
-        if !std::mem::replace(&mut self.is_seeded, true) {
-            for user in users {
-                self.users.entry(user.name().to_owned()).or_insert_with(|| user.clone());
-            }
+        let was_seeded = std::mem::replace(&mut self.is_seeded, true);
+        for user in users.iter().filter(|user| !was_seeded || user.name() == DEFAULT_USER) {
+            self.users.entry(user.name().to_owned()).or_insert_with(|| user.clone());
         }
     }
 
-    /// Returns whether the registry has a user with the same name and rules.
+    /// Returns whether the registry has a user with the same name and rules. Namespaces are compared by name.
     pub fn agrees_with(&self, user: &User) -> bool {
-        self.get(user.name()).is_some_and(|stored| *stored == user.clone().succeeding(stored))
+        self.get(user.name()).is_some_and(|stored| stored.describe(true) == user.describe(true))
     }
 
     fn check_may_alter(&self, caller: &User, name: &str) -> Result<(), RegistryError> {

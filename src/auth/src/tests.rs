@@ -112,6 +112,21 @@ fn errors_do_not_show_passwords() {
 }
 
 #[test]
+fn no_rule_can_end_its_selector_in_an_acl_file() {
+    assert!(user("a", "on").apply(&["(~a) db=1 +acl +select|0)"], CONTEXT).is_err());
+}
+
+#[test]
+fn acl_file_neither_has_nor_removes_a_user_that_expires() {
+    let mut temporary = user("a", "on >x");
+    temporary.expires_ms = Some(1);
+    let mut registry = registry(&[temporary, user("bb", "on >x")]);
+    assert_eq!(registry.for_file().map(User::name).collect::<Vec<_>>(), ["bb"]);
+    registry.replace_all(&User::open_default(), Vec::new()).unwrap();
+    assert_eq!(registry.stored().map(User::name).collect::<Vec<_>>(), ["a"]);
+}
+
+#[test]
 fn requirepass_closes_an_open_default_user_but_adds_no_second_password() {
     for (rules, expected) in [(None, "pw"), (Some("on nopass"), "pw"), (Some("on >own"), "own")] {
         let mut users: Vec<User> = rules.map(|rules| user(DEFAULT_USER, rules)).into_iter().collect();
@@ -129,6 +144,9 @@ fn configuration_seeds_only_once() {
     registry.remove(&User::open_default(), "bb").unwrap();
     registry.seed(&seeds);
     assert!(!registry.agrees_with(&seeds[0]) && registry.get("bb").is_none());
+    let default = [user(DEFAULT_USER, "on >pw")];
+    registry.seed(&default);
+    assert!(registry.agrees_with(&default[0]), "a later password must not leave the cluster open");
 }
 
 fn at(ms: u64) -> Now {

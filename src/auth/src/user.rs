@@ -154,6 +154,10 @@ impl User {
                 if index == USER_RULES_MAX {
                     return Err(RuleProblem::LongSelector);
                 }
+                // In an ACL file it would end the selector, and the following rules would apply to the root selector.
+                if rule.ends_with(')') {
+                    return Err(RuleProblem::Syntax);
+                }
                 selector.apply(rule, context)?;
             }
             self.selectors.push(selector);

@@ -47,12 +47,10 @@ pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiR
         consistency,
     };
     let prefix = query.get("prefix").unwrap_or_default();
-    auth::caller(&parts.extensions)?.check_prefix(
-        "scan",
-        KeyAccess::READ,
-        scan.namespace,
-        prefix.as_bytes(),
-    )?;
+    let caller = auth::caller(&parts.extensions)?;
+    for command in if scan.values { &["scan", "get"][..] } else { &["scan"] } {
+        caller.check_prefix(command, KeyAccess::READ, scan.namespace, prefix.as_bytes())?;
+    }
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
     let is_heavy = is_heavy(page.found.iter().filter_map(|(_, entry)| entry.as_ref()));

@@ -17,7 +17,7 @@ use quorate_auth::{
     UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_base::blocking;
-use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_common::config::{Config, Secret};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Condition, Content};
@@ -65,10 +65,14 @@ impl UserSettings {
         };
         let root = config.root_token_file.as_ref().map(read).transpose()?;
         anyhow::ensure!(root.is_some() || !config.auth, "--auth yes needs --root-token-file");
-        // A new cluster has no named namespaces.
+        anyhow::ensure!(
+            config.acl_file.is_none() || config.acl_users.is_none(),
+            "users are defined both in the configuration and in an ACL file; as in Redis, use only one of them"
+        );
+        // A new cluster has no named namespaces, but the file of an older one may mention some. They allow nothing here.
         let namespace = |name: &str| match name {
             "default" => Some(DEFAULT_NAMESPACE),
-            number => number.parse().ok().filter(|number| *number < NUMBERED_NAMESPACES),
+            number => Some(number.parse().unwrap_or(NamespaceId::MAX)),
         };
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
@@ -203,7 +207,7 @@ impl Users {
         self.change(|registry| {
             let context = RuleContext { has_all_channels, namespace: &namespace };
             let new = User::new(name, random::bits64(), clock::wall_ms(), context).map_err(invalid_rule)?;
-            let mut user = registry.to_change(new.name()).unwrap_or(new);
+            let mut user = registry.to_change(caller, new.name()).map_err(refusal)?.unwrap_or(new);
             user.apply(rules, context).map_err(invalid_rule)?;
             registry.put(caller, user).map_err(refusal)
         })
@@ -235,7 +239,7 @@ impl Users {
             user.operations_per_second = operations_per_second;
             (user, token)
         };
-        self.change(|registry| match registry.to_change(&name) {
+        self.change(|registry| match registry.to_change(caller, &name).map_err(refusal)? {
             Some(_) => Err(conflict(format!(
                 "a user named `{name}` already exists; delete it or choose another name"
             ))),
@@ -267,9 +271,9 @@ impl Users {
         self.change(|registry| registry.replace_all(caller, users.clone()).map_err(refusal)).await
     }
 
-    /// Writes all users to `file`.
+    /// Writes the users to `file`.
     pub async fn save_file(&self, file: &Path) -> Result<()> {
-        write_file(file.to_owned(), acl_file::format(self.list().await?.stored())).await
+        write_file(file.to_owned(), acl_file::format(self.list().await?.for_file())).await
     }
 
     /// Returns the function that looks up namespaces. Rules store numbers, so a stale name could grant access to another one.

@@ -109,10 +109,14 @@ async fn user_cannot_grant_or_alter_more_than_it_holds() {
         "ACL SETUSER helper admin",
         "ACL SETUSER tenant ~* +@all",
         "ACL SETUSER ops >mine",
+        "ACL SETUSER ops <guess",
         "ACL SETUSER ops reset db=1",
         "ACL SETUSER wide off db=1",
         "ACL DELUSER helper other",
         "CONFIG SET requirepass mine",
+        "CONFIG SET maxmemory 1",
+        "SHUTDOWN ABORT",
+        "ACL LOG",
         "FUNCTION FLUSH",
     ] {
         assert!(tenant.call(refused).await.starts_with("-NOPERM "), "{refused}");
@@ -187,5 +191,26 @@ async fn http_needs_the_equivalent_command() {
             "{method} {path}"
         );
     }
+    let (_, lister) = secured.token("lister", &["~* +scan"]).await;
+    for (path, expected) in [("/v1/kv/default", 403), ("/v1/kv/default?values=false", 200)] {
+        assert_eq!(secured.call(Some(&lister), "GET", path, "").await.status, expected, "{path}");
+    }
     secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn saved_file_with_a_named_namespace_starts_a_node() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let with_file =
+        |config: &mut quorate_common::config::Config| config.acl_file = Some(file.path().to_owned());
+    let cluster = Cluster::single_with(with_file).await;
+    cluster.client(0).send("PATCH", "/v1/namespaces/sessions", &[], "{}".to_owned()).await.json(200);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for command in ["ACL SETUSER app on >x ~* +@all db=sessions", "ACL SAVE", "ACL LOAD"] {
+        assert_eq!(redis.call(command).await, "+OK", "{command}");
+    }
+    cluster.stop().await;
+    let cluster = Cluster::single_with(with_file).await;
+    assert!(sign_in(cluster.servers[0].resp, "app x").await.call("GET a").await.starts_with("-NOPERM "));
+    cluster.stop().await;
 }

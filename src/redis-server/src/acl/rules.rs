@@ -20,6 +20,11 @@ use crate::pubsub::is_sentinel_channel;
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
 const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
 
+/// The commands that affect or reveal all namespaces, so that a user limited to some may not run them. For example, a low
+/// `maxmemory` evicts every key.
+const FOR_ALL_NAMESPACES: [&str; 6] =
+    ["acl|load", "acl|log", "acl|save", "client|kill", "config|set", "shutdown"];
+
 /// What a user lacks. If several selectors refuse, the greatest refusal is reported, as in Redis.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Refusal {
@@ -54,6 +59,9 @@ impl<'a> Invocation<'a> {
 pub(crate) fn check_arguments(user: &User, call: Invocation<'_>) -> Result<(), Refusal> {
     if call.command.flags.contains(&"no_auth") {
         return Ok(());
+    }
+    if FOR_ALL_NAMESPACES.contains(&call.command.name) && user.namespaces().is_some() {
+        return Err(Refusal::Command(call.command.name));
     }
     any_selector(user, |selector| check_with(selector, call))
 }
