@@ -56,9 +56,9 @@ impl LatencySpikes {
     /// Records a latency if it is a spike.
     #[inline]
     pub(crate) fn observe(&self, took: Duration) {
-        let (latency_ms, threshold_ms) = (took.as_millis() as u64, self.threshold_ms());
-        if threshold_ms > 0 && latency_ms >= threshold_ms {
-            self.history.lock().add(Spike { at_s: wall_ms() / 1000, latency_ms });
+        let threshold_ms = self.threshold_ms();
+        if threshold_ms > 0 && took >= Duration::from_millis(threshold_ms) {
+            self.history.lock().add(Spike { at_s: wall_ms() / 1000, latency_ms: took.as_millis() as u64 });
         }
     }
 
