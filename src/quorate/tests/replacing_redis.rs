@@ -176,6 +176,12 @@ async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
         assert_eq!(server.ready().await.call("INCR n").await, expected);
     }
     assert_eq!(fs::read(dir.path().join("appendonlydir/base.rdb")).unwrap(), dump("regular_set"));
+
+    // A Redis has used the directory since.
+    let base = fs::File::options().append(true).open(dir.path().join("appendonlydir/base.rdb")).unwrap();
+    base.set_modified(base.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(3600))
+        .unwrap();
+    RedisServer::start(command(dir.path(), "")).wait_for_log("is newer than the node");
 }
 
 #[test]

@@ -9,7 +9,8 @@ const TOKEN_HINT: &str = "pass a valid token with --token-file FILE, QUORATE_TOK
 /// The suggestion if the node does not know the host name that was used.
 const HOST_NAME_HINT: &str =
     "use the node's IP address, or add this host name to --allowed-hosts on every node";
-const PERMISSION_HINT: &str = "an administrator can see each token's permissions with `quorate token list`";
+const PERMISSION_HINT: &str = "an administrator can see each user's permissions with `quorate token list`. The password of requirepass has no \
+    rights: use the root token of `quorate serve --root-token-file`";
 
 pub(crate) fn failure_of(problem: ProblemDetails, is_write: bool, about: &Subject) -> Failure {
     let exit = exit_of(problem.status, problem.outcome, is_write);

@@ -82,9 +82,13 @@ fn files_to_import(config: &Config) -> Result<Option<RedisFiles>, Failure> {
     let stored = quorate_node::stored_node(&config.data_dir).map_err(|error| failed(format!("{error:#}")))?;
     // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at first.
     if stored.is_some_and(|node| node.in_cluster) {
+        warn_of_newer_files(config);
         return Ok(None);
     }
-    let Some(files) = RedisFiles::find(&config.data_dir, &config.import_files)? else { return Ok(None) };
+    let Some(files) = RedisFiles::find(&config.data_dir, &config.import_files)? else {
+        warn_of_unused_dump(config, None);
+        return Ok(None);
+    };
     let file = files.name.display();
     if config.bootstrap_expect == 0 {
         warn!(%file, "not importing the data of Redis: this node joins a cluster, and gets the data of that cluster");
@@ -98,6 +102,32 @@ fn files_to_import(config: &Config) -> Result<Option<RedisFiles>, Failure> {
         )));
     }
     Ok(Some(files))
+}
+
+/// Warns if a Redis has used the directory since the node was created, as after a trial of Quorate and a return to Redis.
+fn warn_of_newer_files(config: &Config) {
+    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let Some(created) = modified(&config.data_dir.join("node.json")) else { return };
+    let Ok(Some(files)) = RedisFiles::find(&config.data_dir, &config.import_files) else { return };
+    if files.paths.iter().any(|path| modified(path).is_some_and(|modified| modified > created)) {
+        warn!(
+            file = %files.name.display(),
+            "this file of Redis is newer than the node, and is not imported: the node serves its own data. To replace \
+             that with the file's, stop the node and delete node.json, log and snapshots from its data directory"
+        );
+    }
+}
+
+/// Warns if the node starts empty beside a dump, because the configuration selects other files. Redis would do the same.
+fn warn_of_unused_dump(config: &Config, imported: Option<&RedisFiles>) {
+    let dump = config.data_dir.join("dump.rdb");
+    if !config.import_files.is_empty() && dump.exists() && imported.is_none_or(|files| files.name != dump) {
+        warn!(
+            file = %dump.display(),
+            "the node starts empty: dbfilename or appendonly selects other files than this dump. To copy its keys, \
+             run `quorate import`"
+        );
+    }
 }
 
 async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(), Failure> {
@@ -123,6 +153,9 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         took_ms = started.elapsed().as_millis() as u64,
         "imported the data of Redis; its files are not read again"
     );
+    if keys == 0 {
+        warn_of_unused_dump(config, Some(files));
+    }
     if bytes > config.memory_max {
         let (used, limit) = (format_bytes(bytes), format_bytes(config.memory_max));
         warn!(
