@@ -25,8 +25,6 @@ import dataset
 DATABASES = (0, 0, 1, 5)
 NAMES = 40
 EXIT_WRITES_LOST = 3
-# Deadlines pass through several clocks on a loaded machine. Those of two writes differ by much more than this.
-dataset.TTL_TOLERANCE_MS = 5000
 # Without a pause between its writes, the application would outrun an import into a debug build.
 PAUSE_S = 0.005
 
