@@ -1,0 +1,375 @@
+"""The parts that surround a client package in a scenario: its driver process, a TCP proxy, and the origin."""
+
+import asyncio
+import itertools
+import json
+import re
+import socket
+from dataclasses import dataclass
+
+HOST = "127.0.0.1"
+# The limit on every single step of a scenario.
+STEP_SECONDS_MAX = 25
+# A lease or lock of this length outlasts any step, so its expiry never explains why a step succeeded.
+LONG_MS = 60_000
+# A lease or lock of this length expires during a scenario, unless it is renewed.
+SHORT_MS = 1_500
+
+# The Rust client speaks HTTP, and the others RESP2 or RESP3.
+REQUEST = re.compile(rb"(?i)CACHE\.GET| HTTP/1\.1\r\n")
+MISS_WITHOUT_LEASE = re.compile(rb"\*2\r\n(?:\$-1\r\n|_\r\n){2}|HTTP/1\.1 404")
+
+request_ids = itertools.count(1)
+scenario_ids = itertools.count(1)
+
+
+async def step(awaitable, description):
+    try:
+        return await asyncio.wait_for(awaitable, STEP_SECONDS_MAX)
+    except asyncio.TimeoutError:
+        raise AssertionError(f"timed out after {STEP_SECONDS_MAX} s waiting for {description}") from None
+
+
+async def until(condition, description):
+    async def poll():
+        while not condition():
+            await asyncio.sleep(0.01)
+
+    await step(poll(), description)
+
+
+def equal(actual, expected, description="the result"):
+    assert actual == expected, f"{description}: expected {expected!r}, got {actual!r}"
+
+
+@dataclass(frozen=True)
+class Node:
+    http: int
+    resp: int
+    resp_cluster: int
+    pid: int
+
+    async def command(self, *arguments):
+        """Sends one command, independently of the client under test."""
+        reader, writer = await asyncio.open_connection(HOST, self.resp)
+        encoded = [str(argument).encode() for argument in arguments]
+        writer.write(b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(item), item) for item in encoded))
+        try:
+            return await step(read_reply(reader), arguments[0])
+        finally:
+            writer.close()
+
+
+async def read_reply(reader):
+    line = (await reader.readline()).decode().rstrip()
+    kind, text = line[:1], line[1:]
+    if kind == "+":
+        return text
+    assert kind in (":", "$", "*"), f"the server replied {line!r}"
+    if kind == ":":
+        return int(text)
+    if text == "-1":
+        return None
+    if kind == "$":
+        return (await reader.readexactly(int(text) + 2))[:-2].decode()
+    return [await read_reply(reader) for _ in range(int(text))]
+
+
+class Proxy:
+    """Forwards connections to a node. It counts requests and misses, and injects network faults."""
+
+    def __init__(self, target):
+        self.target = target
+        self.requests = 0
+        self.misses = 0
+        self.last_request = b""
+        self.silent = False
+        self.writers = set()
+        self.delay_next_reply = False
+        self.delayed = {}
+
+    async def start(self):
+        self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024)
+        self.port = self.server.sockets[0].getsockname()[1]
+
+    async def serve(self, client_reader, client):
+        node_reader, node = await asyncio.open_connection(HOST, self.target)
+
+        def on_request(data):
+            self.requests += len(REQUEST.findall(data))
+            self.last_request = data
+            if self.delay_next_reply:
+                self.delay_next_reply = False
+                self.delayed[client] = bytearray()
+            node.write(data)
+
+        def on_reply(data):
+            self.misses += len(MISS_WITHOUT_LEASE.findall(data))
+            if client in self.delayed:
+                self.delayed[client] += data
+            else:
+                client.write(data)
+
+        self.writers |= {client, node}
+        await asyncio.gather(self.pump(client_reader, on_request, node), self.pump(node_reader, on_reply, client))
+        self.writers -= {client, node}
+
+    async def pump(self, reader, forward, destination):
+        try:
+            while data := await reader.read(1 << 16):
+                if not self.silent:
+                    forward(data)
+        except ConnectionError:
+            pass
+        destination.close()
+
+    def deliver_delayed_replies(self):
+        while self.delayed:
+            client, data = self.delayed.popitem()
+            client.write(data)
+
+    def drop_connections(self):
+        for writer in self.writers:
+            writer.close()
+
+    def close(self):
+        self.server.close()
+        self.drop_connections()
+
+
+class Load:
+    """One call of a loader, which blocks until the scenario completes it."""
+
+    def __init__(self, keys):
+        self.keys = keys
+        self.response = asyncio.get_running_loop().create_future()
+
+    def returns(self, value):
+        self.returns_many(dict.fromkeys(self.keys, value))
+
+    def returns_many(self, values):
+        self.response.set_result((200, values))
+
+    def fails(self):
+        self.response.set_result((500, {}))
+
+
+class Origin:
+    """The HTTP server that the drivers' loaders call. It passes each load to the scenario that caused it."""
+
+    def __init__(self):
+        self.scenarios = {}
+
+    async def start(self):
+        self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024)
+        self.url = f"http://{HOST}:{self.server.sockets[0].getsockname()[1]}"
+
+    async def serve(self, reader, writer):
+        try:
+            head = await reader.readuntil(b"\r\n\r\n")
+            request = json.loads(await reader.readexactly(int(re.search(rb"(?i)content-length: *(\d+)", head)[1])))
+            load = Load(request["keys"])
+            self.scenarios[request["id"]].on_load(load)
+            status, values = await load.response
+            body = json.dumps(values).encode()
+            writer.write(b"HTTP/1.1 %d Load\r\nContent-Type: application/json\r\nConnection: close\r\n" % status)
+            writer.write(b"Content-Length: %d\r\n\r\n%s" % (len(body), body))
+        except (asyncio.IncompleteReadError, ConnectionError):
+            pass  # The driver has exited, or opened a connection that it did not need.
+        finally:
+            writer.close()
+
+
+class Call:
+    """A request that has been sent to a driver. Awaiting it returns the result, and fails on an error."""
+
+    def __init__(self, request):
+        self.id = request["id"]
+        self.description = json.dumps(request)
+        self.reply = asyncio.get_running_loop().create_future()
+
+    def __await__(self):
+        reply = yield from step(self.reply, self.description).__await__()
+        assert "error" not in reply, f"{self.description} failed: {reply}"
+        return reply["ok"]
+
+    async def raises(self, *kinds):
+        reply = await step(self.reply, self.description)
+        assert reply.get("error") in kinds, f"{self.description}: expected the error {' or '.join(kinds)}, got {reply}"
+
+
+class Driver:
+    """A process that executes requests with one client package. README.md describes the protocol."""
+
+    def __init__(self, proxy):
+        self.proxy = proxy
+        self.scenario = None
+        self.calls = {}
+
+    async def start(self, program, settings):
+        pipe = asyncio.subprocess.PIPE
+        self.process = await asyncio.create_subprocess_exec(*program, json.dumps(settings), stdin=pipe, stdout=pipe)
+        line = await step(self.process.stdout.readline(), "the driver to start")
+        equal(json.loads(line or "null"), {"ready": True}, "the driver's first line")
+        self.reader = asyncio.create_task(self.read_replies())
+
+    async def read_replies(self):
+        while line := await self.process.stdout.readline():
+            reply = json.loads(line)
+            future = self.calls.pop(reply["id"]).reply
+            if not future.done():
+                future.set_result(reply)
+        for call in self.calls.values():
+            if not call.reply.done():
+                call.reply.set_result({"error": "the driver exited"})
+
+    def send(self, op, **fields):
+        request = {"id": next(request_ids), "op": op, **fields}
+        call = self.calls[request["id"]] = Call(request)
+        self.scenario.target.origin.scenarios[call.id] = self.scenario
+        self.process.stdin.write(json.dumps(request).encode() + b"\n")
+        return call
+
+    def get(self, key, **options):
+        return self.send("get", key=key, **{"ttl_ms": 600_000, "wait_ms": LONG_MS, **options})
+
+    def get_many(self, keys, **options):
+        return self.send("get_many", keys=keys, **{"ttl_ms": 600_000, "wait_ms": LONG_MS, **options})
+
+    def lock(self, name, ttl_ms=LONG_MS, wait_ms=10_000):
+        return self.send("lock", name=name, ttl_ms=ttl_ms, wait_ms=wait_ms)
+
+    async def start_waiters(self, key, count, **options):
+        """Starts reads of a key whose lease is taken, and returns them when all have missed and are waiting."""
+        probe = f"probe-{next(request_ids)}"
+        await self.scenario.command("SET", probe, "1")
+        expected = self.proxy.misses + count
+        calls = [self.get(key, **options) for _ in range(count)]
+        await until(lambda: self.proxy.misses >= expected, f"{count} callers to miss")
+        # A later request shows that the driver has processed those replies. Its own reply may be among the delayed.
+        hit = self.get(probe)
+        if self.proxy.delayed:
+            await until(lambda: probe.encode() in self.proxy.last_request, "the probe")
+        else:
+            await hit
+        return calls
+
+    async def stop(self):
+        if self.process.returncode is None:
+            self.process.kill()
+        await self.process.wait()
+        if self.proxy:
+            self.proxy.close()
+
+
+class Target:
+    """A client in one mode. Its scenarios run one after another, and reuse the drivers that have default settings."""
+
+    def __init__(self, client, mode, program, nodes, origin):
+        self.client = client
+        self.mode = mode
+        self.program = program
+        self.nodes = nodes
+        self.origin = origin
+        self.idle = []
+
+    def __str__(self):
+        return self.client if self.mode == "standalone" else f"{self.client} ({self.mode})"
+
+    def port(self, node):
+        if self.client == "rust":
+            return node.http
+        return node.resp_cluster if self.mode == "cluster" else node.resp
+
+    async def start_driver(self, ports, settings):
+        """Without `ports`, a standalone client connects through a proxy, and the others discover the nodes."""
+        proxy = None
+        if ports is None and self.mode == "standalone":
+            proxy = Proxy(self.port(self.nodes[next(request_ids) % len(self.nodes)]))
+            await proxy.start()
+            ports = [proxy.port]
+        addresses = [f"{HOST}:{port}" for port in ports or map(self.port, self.nodes)]
+        defaults = {"client": self.client, "mode": self.mode, "addresses": addresses, "origin": self.origin.url}
+        driver = Driver(proxy)
+        await driver.start(self.program, {**defaults, "service": "quorate", "lease_ms": LONG_MS, **settings})
+        return driver
+
+    async def close(self):
+        while self.idle:
+            await self.idle.pop().stop()
+
+
+class Scenario:
+    """The state of one scenario for one target. Its keys and tags are unique, so targets can run concurrently."""
+
+    def __init__(self, target):
+        self.target = target
+        self.prefix = f"s{next(scenario_ids)}"
+        self.key = self.name("key")
+        self.tag = self.name("user:42")
+        # The first node is the one that the failover scenarios kill.
+        self.command = target.nodes[1].command
+        self.loads = []
+        self.blocked_loads = asyncio.Queue()
+        self.loader = self.blocked_loads.put_nowait
+        self.reusable = []
+        self.disposable = []
+        self.closed_ports = []
+
+    def name(self, suffix):
+        return f"{self.prefix}:{suffix}"
+
+    async def driver(self, ports=None, **settings):
+        """Returns another process. A scenario that injects a lasting fault must pass a setting, to get its own."""
+        reusable = ports is None and not settings
+        if reusable and self.target.idle:
+            driver = self.target.idle.pop()
+        else:
+            driver = await self.target.start_driver(ports, settings)
+        driver.scenario = self
+        (self.reusable if reusable else self.disposable).append(driver)
+        return driver
+
+    def closed_port(self):
+        """Returns a port that refuses connections. It stays bound, so that no other process gets it."""
+        reserved = socket.socket()
+        reserved.bind((HOST, 0))
+        self.closed_ports.append(reserved)
+        return reserved.getsockname()[1]
+
+    def on_load(self, load):
+        self.loads.append(load)
+        self.loader(load)
+
+    def loads_return(self, value):
+        """Completes all further loads at once."""
+        self.loader = lambda load: load.returns(value)
+
+    async def next_load(self):
+        return await step(self.blocked_loads.get(), f"load number {len(self.loads) + 1}")
+
+    def expect_loads(self, count):
+        equal(len(self.loads), count, "the number of loads")
+
+    async def expect_stored(self, key, value):
+        equal(json.loads(await self.command("GET", key) or "null"), value, f"the stored value of {key}")
+
+    async def take_lease(self, key):
+        """Takes the key's fill lease as another process would, and fails if it is not free."""
+        value, token = await self.command("CACHE.GET", key, "FILL", LONG_MS)
+        assert token, f"the lease of {key} is not free: CACHE.GET returned {[value, token]}"
+        return token
+
+    async def fill(self, key, value, token):
+        equal(await self.command("CACHE.SET", key, json.dumps(value), "FILL", token), "OK", "the other process's fill")
+
+    async def close(self, passed):
+        for driver in self.disposable + ([] if passed else self.reusable):
+            await driver.stop()
+        if passed:
+            self.target.idle += self.reusable
+        for load in self.loads:
+            if not load.response.done():
+                load.fails()
+        for reserved in self.closed_ports:
+            reserved.close()

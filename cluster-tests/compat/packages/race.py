@@ -1,0 +1,94 @@
+"""Races writers that update SQLite and then invalidate against readers that fill the cache.
+
+A read is stale if it returns an older row than one whose invalidation had returned before the read began.
+"""
+
+import asyncio
+import random
+import sqlite3
+from contextlib import closing
+
+ROWS = 2
+READERS_PER_ROW = 4
+WRITES_PER_ROW = 100
+# The simulated time between a query and the arrival of its result in the application.
+QUERY_SECONDS_MAX = 0.02
+# A writer lets up to this many reads finish between two updates, so that updates meet both loads and hits.
+READS_BETWEEN_WRITES_MAX = 12
+
+
+async def race(s, read, invalidate):
+    """Returns the numbers of reads and of stale reads. Readers run in two processes, and writers in a third."""
+    readers = [await s.driver(), await s.driver()]
+    writer = await s.driver()
+    keys = [s.name(row) for row in range(ROWS)]
+    invalidated = dict.fromkeys(keys, 0)
+    reads = dict.fromkeys(keys, 0)
+    stale = 0
+    progress = asyncio.Condition()
+
+    def query(load):
+        [version] = database.execute("SELECT version FROM rows WHERE key = ?", load.keys).fetchone()
+        asyncio.get_running_loop().call_later(random.uniform(0, QUERY_SECONDS_MAX), load.returns, version)
+
+    async def keep_writing(key):
+        for version in range(1, WRITES_PER_ROW + 1):
+            goal = reads[key] + random.randint(0, READS_BETWEEN_WRITES_MAX)
+            async with progress:
+                await progress.wait_for(lambda: reads[key] >= goal)
+            with database:
+                database.execute("UPDATE rows SET version = ? WHERE key = ?", (version, key))
+            await invalidate(writer, key)
+            invalidated[key] = version
+
+    async def keep_reading(driver, key):
+        nonlocal stale
+        while (oldest_allowed := invalidated[key]) < WRITES_PER_ROW:
+            version = await read(driver, key)
+            stale += version < oldest_allowed
+            reads[key] += 1
+            async with progress:
+                progress.notify_all()
+
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE rows (key TEXT PRIMARY KEY, version INTEGER)")
+        database.executemany("INSERT INTO rows VALUES (?, 0)", [(key,) for key in keys])
+        s.loader = query
+        tasks = [keep_writing(key) for key in keys]
+        tasks += [keep_reading(readers[index % 2], key) for key in keys for index in range(READERS_PER_ROW)]
+        await asyncio.gather(*tasks)
+    total = sum(reads.values())
+    assert len(s.loads) < total, "no read was served from the cache"
+    return total, stale
+
+
+def delete(driver, key):
+    return driver.send("delete", keys=[key])
+
+
+def summary(s, reads, stale):
+    return f"{reads} reads, {len(s.loads)} loads, {stale} stale"
+
+
+async def race_with_leases_and_deletion(s):
+    reads, stale = await race(s, lambda driver, key: driver.get(key), delete)
+    assert stale == 0, summary(s, reads, stale)
+    return summary(s, reads, stale)
+
+
+async def race_with_leases_and_tags(s):
+    reads, stale = await race(
+        s, lambda driver, key: driver.get(key, tags=[key]), lambda driver, key: driver.send("invalidate", tags=[key])
+    )
+    assert stale == 0, summary(s, reads, stale)
+    return summary(s, reads, stale)
+
+
+async def race_with_get_and_set(s):
+    """The control: without leases, the same test must find stale reads."""
+    reads, stale = await race(s, lambda driver, key: driver.send("plain_get", key=key, ttl_ms=600_000), delete)
+    assert stale > 0, f"the race is too weak to show the fault of GET and SET: {summary(s, reads, stale)}"
+    return summary(s, reads, stale) + " (fails, as it must)"
+
+
+RACES = [race_with_leases_and_deletion, race_with_leases_and_tags, race_with_get_and_set]
