@@ -1,0 +1,234 @@
+import { Adapter, type RedisClient } from "./clients.js";
+import { ignoreUnavailable, WaitTimeout } from "./errors.js";
+import { Flight, Lease, releaseToken } from "./lease.js";
+import { Holder } from "./lock.js";
+import { callable, integer, invalid, list, record, serialize, settings, text, ttl } from "./options.js";
+import type { CacheOptions, LoadOptions, LockOptions, Serializer, Settings, Tags } from "./options.js";
+import { type Command, Transport, type Wait } from "./transport.js";
+
+export interface Lock {
+  /** The fencing token, which is greater than those of all earlier owners. */
+  readonly fence: number;
+  /** Aborted with a `LockLost` as soon as the lock may have been lost. */
+  readonly signal: AbortSignal;
+  /** Stores a value atomically with a check of the lock, or throws `LockLost`. Without `ttlMs`, the TTL is kept. */
+  set(key: string, value: unknown, options?: { ttlMs?: number | undefined }): Promise<void>;
+}
+
+const LEASE_MAX_MS = 60_000;
+const json: Serializer = { dumps: (value) => JSON.stringify(value), loads: (data) => JSON.parse(data.toString()) };
+
+type Awaitable<T> = T | PromiseLike<T>;
+type Mapping<T> = ReadonlyMap<string, T> | Readonly<Record<string, T>>;
+type Loader = (keys: string[]) => Awaitable<Mapping<unknown>>;
+
+/** The reply to `CACHE.GET`. The token is a string if ioredis has the option `stringNumbers`. */
+type Reply = [data: Buffer | null, token: number | string | null];
+
+/** A key to load. It has no lease if the cache is unavailable, and has `cached` data if it is being refreshed. */
+type Miss = { key: string; tags: string[]; lease?: Lease; cached?: Buffer | null };
+
+const hasLease = ([, token]: Reply) => Number(token) > 0;
+const mustWait = ([data, token]: Reply) => data === null && token === null;
+
+/** Stampede protection, tags and locks on a client that the application connects and closes. */
+export class Cache {
+  readonly #transport: Transport;
+  readonly #prefix: string;
+  readonly #defaults: LoadOptions;
+  readonly #leaseMs: number;
+  readonly #loadMaxMs: number;
+  readonly #serializer: Serializer;
+  readonly #flights = new Map<string, Flight>();
+
+  constructor(client: RedisClient, options: CacheOptions = {}) {
+    settings(options, {});
+    const { leaseMs = 5000, loadMaxMs = 300_000, timeoutMs = 10_000, waitConnections = 4, serializer = json } = options;
+    callable("serializer.dumps", serializer.dumps);
+    callable("serializer.loads", serializer.loads);
+    const adapter = new Adapter(client);
+    const budget = integer("waitConnections", waitConnections, 0);
+    this.#transport = new Transport(adapter, integer("timeoutMs", timeoutMs, 1), budget);
+    this.#prefix = adapter.prefix;
+    this.#defaults = { ...options };
+    this.#leaseMs = integer("leaseMs", leaseMs, 1, LEASE_MAX_MS);
+    this.#loadMaxMs = integer("loadMaxMs", loadMaxMs, 1);
+    this.#serializer = serializer;
+  }
+
+  /**
+   * Returns the cached value, or null if the loader returned null or undefined. On a miss, one caller among all
+   * processes runs its loader, and the others wait. The value has always passed through the serializer.
+   */
+  async getOrLoad<T>(
+    key: string,
+    loader: () => Awaitable<T>,
+    options: LoadOptions & { tags?: Tags | undefined } = {},
+  ): Promise<NonNullable<T> | null> {
+    callable("loader", loader);
+    const call = settings(options, this.#defaults);
+    const miss = { key: text("key", key), tags: options.tags === undefined ? [] : list("tag", options.tags) };
+    return (await this.#get(miss, async () => new Map([[key, await loader()]]), call)) as NonNullable<T> | null;
+  }
+
+  /**
+   * Returns the values of the keys that are not absent, in the order of `keys`. One call of the loader gets all keys
+   * that nobody else is loading. A key that the loader leaves out is absent.
+   */
+  async getOrLoadMany<T>(
+    keys: string | Iterable<string>,
+    loader: (missing: string[]) => Awaitable<Mapping<T>>,
+    options: LoadOptions & { tags?: Tags | ((key: string) => Tags) | undefined } = {},
+  ): Promise<Map<string, NonNullable<T>>> {
+    callable("loader", loader);
+    const call = settings(options, this.#defaults);
+    const { tags = [] } = options;
+    const tagsOf = (key: string) => list("tag", typeof tags === "function" ? tags(key) : tags);
+    const wanted = list("key", keys).map((key) => ({ key, tags: tagsOf(key) }));
+    const values = new Map<string, unknown>(wanted.map(({ key }) => [key, null]));
+    const misses = new Map<string, Miss>();
+    const busy: Miss[] = [];
+    const read = async (miss: Miss) => {
+      const reply = await this.#read(miss.key, call);
+      if (!reply) misses.set(miss.key, miss);
+      else if (hasLease(reply)) misses.set(miss.key, this.#lease(miss, reply));
+      else if (mustWait(reply)) busy.push(miss);
+      else values.set(miss.key, this.#decode(reply[0]));
+    };
+    const failure = (await Promise.allSettled(wanted.map(read))).find((result) => result.status === "rejected");
+    if (failure) {
+      for (const { lease } of misses.values()) void lease?.release();
+      throw failure.reason;
+    }
+    const missing = wanted.flatMap(({ key }) => misses.get(key) ?? []);
+    if (missing.length > 0) for (const [key, value] of await this.#load(missing, loader, call)) values.set(key, value);
+    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock.
+    await Promise.all(busy.map(async (miss) => values.set(miss.key, await this.#get(miss, loader, call))));
+    return new Map([...values].filter(([, value]) => value !== null)) as Map<string, NonNullable<T>>;
+  }
+
+  /** Returns a cached version of a function. `key` and `tags` are computed from the arguments of each call. */
+  wrap<A extends unknown[], T>(
+    loader: (...args: A) => Awaitable<T>,
+    options: LoadOptions & { key: (...args: NoInfer<A>) => string; tags?: Tags | ((...args: NoInfer<A>) => Tags) },
+  ): (...args: A) => Promise<NonNullable<T> | null> {
+    callable("loader", loader);
+    callable("key", options?.key);
+    const { key, tags, ...rest } = options;
+    return async (...args) => {
+      const call = { ...rest, tags: typeof tags === "function" ? tags(...args) : tags };
+      return this.getOrLoad(key(...args), () => loader(...args), call);
+    };
+  }
+
+  /** Removes the values with any of these tags, and rejects their loads in flight. It never fails open. */
+  async invalidate(tags: Tags): Promise<void> {
+    if (arguments.length > 1) throw invalid("arguments", [...arguments], "one tag or one list of tags");
+    const names = list("tag", tags);
+    if (names.length > 0) await this.#transport.send(undefined, ["CACHE.INVALIDATE", "TAG", ...names]);
+  }
+
+  /** Removes these keys, and rejects their loads in flight. It never fails open. */
+  async delete(keys: string | Iterable<string>): Promise<void> {
+    if (arguments.length > 1) throw invalid("arguments", [...arguments], "one key or one list of keys");
+    const names = list("key", keys).map((key) => this.#prefix + key);
+    await Promise.all(names.map((name) => this.#transport.send(name, ["DEL", name])));
+  }
+
+  /** Runs `body` with the lock, and renews the lock meanwhile. Throws `LockLost` afterwards if the lock was lost. */
+  async withLock<T>(name: string, options: LockOptions, body: (lock: Lock) => Awaitable<T>): Promise<T> {
+    callable("body (the third argument)", body);
+    const ttlMs = integer("ttlMs", record(options).ttlMs ?? 30_000, 1);
+    const holder = new Holder(this.#transport, this.#prefix + text("lock name", name), ttlMs);
+    const set: Lock["set"] = async (key, value, write = {}) => {
+      const data = serialize(this.#serializer, value);
+      await holder.set(this.#prefix + text("key", key), data, ttl("ttlMs", record(write).ttlMs, 1));
+    };
+    const waitMs = integer("waitMs", options.waitMs ?? 10_000, 0);
+    return holder.run(waitMs, options.signal, () => body({ fence: holder.fence, signal: holder.lost.signal, set }));
+  }
+
+  async #get(miss: Miss, loader: Loader, call: Settings): Promise<unknown> {
+    const deadline = performance.now() + call.waitMs;
+    for (;;) {
+      let reply = await this.#read(miss.key, call);
+      if (reply && mustWait(reply) && performance.now() < deadline) {
+        const flight = this.#flights.get(miss.key);
+        const outcome = flight && (await flight.join(deadline));
+        if (!outcome) reply = await this.#watch(miss.key, call, deadline);
+        else if (outcome.kind === "stored") return this.#decode(outcome.data && Buffer.from(outcome.data));
+        else if (outcome.kind === "failed") throw outcome.error;
+        else if (performance.now() < deadline) continue;
+      }
+      if (!reply) return (await this.#load([miss], loader, call)).get(miss.key);
+      if (hasLease(reply)) return (await this.#load([this.#lease(miss, reply)], loader, call)).get(miss.key);
+      if (!mustWait(reply)) return this.#decode(reply[0]);
+      throw new WaitTimeout(`"${miss.key}" is still being loaded after ${call.waitMs} ms; retry or raise waitMs`);
+    }
+  }
+
+  /** Reads the key, or returns undefined to fail open. With `wait`, it waits for another caller's lease to end. */
+  #read(key: string, call: Settings, wait?: Wait): Promise<Reply | undefined> {
+    const name = this.#prefix + key;
+    const command: Command = ["CACHE.GET", name, "FILL", `${this.#leaseMs}`];
+    if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
+    const onLate = (reply: Reply) => hasLease(reply) && releaseToken(this.#transport, name, `${reply[1]}`);
+    const reply = this.#transport.send(name, command, onLate, wait);
+    return call.failOpen ? reply.catch(ignoreUnavailable) : reply;
+  }
+
+  /** Waits for another process's load on behalf of all callers in this process. Returns undefined to fail open. */
+  async #watch(key: string, call: Settings, deadline: number): Promise<Reply | undefined> {
+    const flight = new Flight(this.#flights, key);
+    let reply: Reply | undefined;
+    let attempt = 0;
+    try {
+      do {
+        reply = await this.#read(key, call, { deadline, attempt: attempt++ });
+        // Another caller in this process got the lease first, and its loader failed.
+        if (flight.outcome?.kind === "failed") {
+          if (reply && hasLease(reply)) await releaseToken(this.#transport, this.#prefix + key, `${reply[1]}`);
+          throw flight.outcome.error;
+        }
+      } while (reply && mustWait(reply) && performance.now() < deadline);
+      return reply;
+    } finally {
+      if (!reply || !hasLease(reply)) flight.end({ kind: "retry" });
+    }
+  }
+
+  #lease(miss: Miss, [cached, token]: Reply): Miss {
+    const flight = this.#flights.get(miss.key) ?? new Flight(this.#flights, miss.key);
+    const lease = new Lease(this.#transport, this.#prefix + miss.key, `${token}`, flight);
+    return { ...miss, cached, lease: lease.keepRenewed(this.#leaseMs, this.#loadMaxMs) };
+  }
+
+  /** Calls the loader once, and ends all leases. */
+  async #load(misses: Miss[], loader: Loader, call: Settings): Promise<Map<string, unknown>> {
+    let results;
+    try {
+      const loaded = await loader(misses.map(({ key }) => key));
+      // A list of rows would otherwise cache every key as absent.
+      if (typeof loaded !== "object" || loaded === null || Array.isArray(loaded)) {
+        throw invalid("result of the loader", loaded, "a Map or an object from keys to values");
+      }
+      const values = loaded instanceof Map ? loaded : new Map(Object.entries(loaded));
+      results = misses.map((miss) => {
+        const value: unknown = values.get(miss.key);
+        const data = value === undefined || value === null ? null : serialize(this.#serializer, value);
+        return { ...miss, data, value: this.#decode(data && Buffer.from(data)) };
+      });
+    } catch (error) {
+      await Promise.all(misses.map(({ lease }) => lease?.release({ error })));
+      // A failed refresh leaves the cached values valid.
+      if (!misses.every(({ cached }) => cached)) throw error;
+      return new Map(misses.map(({ key, cached }) => [key, this.#decode(cached ?? null)]));
+    }
+    await Promise.all(results.map(({ lease, data, tags }) => lease?.fill(data, tags, call)));
+    return new Map(results.map(({ key, value }) => [key, value]));
+  }
+
+  #decode(data: Buffer | null): unknown {
+    return data === null ? null : this.#serializer.loads(data);
+  }
+}

@@ -1,0 +1,98 @@
+import { CacheUnavailable, ignore } from "./errors.js";
+import type { Settings } from "./options.js";
+import { type Command, type Transport, until } from "./transport.js";
+
+/** The result of a load for the callers that joined it. `data` is null if the key is absent. */
+export type Outcome = { kind: "stored"; data: Buffer | null } | { kind: "failed"; error: unknown } | { kind: "retry" };
+
+/** The rendezvous of the callers in this process that need the same key. It is in `table` while callers may join. */
+export class Flight {
+  outcome: Outcome | undefined;
+  readonly #joiners = new Set<(outcome: Outcome) => void>();
+
+  constructor(private readonly table: Map<string, Flight>, private readonly key: string) {
+    table.set(key, this);
+  }
+
+  /** Waits for the outcome, which is "retry" at the deadline. */
+  join(deadline: number): Promise<Outcome> {
+    return new Promise((resolve) => {
+      const leave = (outcome: Outcome) => {
+        clearTimeout(timer);
+        this.#joiners.delete(leave);
+        resolve(outcome);
+      };
+      const timer = setTimeout(leave, until(deadline), { kind: "retry" });
+      this.#joiners.add(leave);
+    });
+  }
+
+  /** Admits no more callers. */
+  close(): void {
+    if (this.table.get(this.key) === this) this.table.delete(this.key);
+  }
+
+  end(outcome: Outcome): void {
+    this.close();
+    this.outcome ??= outcome;
+    for (const leave of this.#joiners) leave(this.outcome);
+  }
+}
+
+/** A lease that cannot be released expires soon, so a failure is not reported. */
+export function releaseToken(transport: Transport, key: string, token: string): Promise<unknown> {
+  return transport.send(key, ["CACHE.RELEASE", key, token]).catch(ignore);
+}
+
+/** A fill lease, which is renewed until `fill` or `release` is called. */
+export class Lease {
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(readonly transport: Transport, readonly key: string, readonly token: string, readonly flight: Flight) {}
+
+  keepRenewed(leaseMs: number, loadMaxMs: number): this {
+    const deadline = performance.now() + loadMaxMs;
+    let renewing = false;
+    const renew = async () => {
+      if (renewing) return;
+      renewing = true;
+      const command: Command = ["CACHE.RENEW", this.key, this.token, `${leaseMs}`];
+      const reply = performance.now() < deadline ? await this.transport.send(this.key, command).catch(ignore) : 0;
+      renewing = false;
+      // A failed renewal is repeated at the next tick.
+      if (`${reply}` !== "0") return;
+      clearInterval(this.#timer);
+      this.flight.end({ kind: "retry" });
+    };
+    this.#timer = setInterval(renew, leaseMs / 3).unref();
+    return this;
+  }
+
+  /** Stores the value, or the key's absence if `data` is null. */
+  async fill(data: Buffer | null, tags: string[], { ttlMs, absentTtlMs }: Settings): Promise<void> {
+    if (data === null && absentTtlMs === 0) return this.release();
+    clearInterval(this.#timer);
+    // A caller that arrives after the fill was sent may have seen a later invalidation, so it must not get this value.
+    this.flight.close();
+    const expiry = data === null ? ["PX", `${absentTtlMs}`] : ttlMs === undefined ? [] : ["PX", `${ttlMs}`];
+    const command: Command = data === null ? ["CACHE.ABSENT", this.key] : ["CACHE.SET", this.key, data];
+    command.push(...expiry, "FILL", this.token);
+    if (tags.length > 0) command.push("TAGS", `${tags.length}`, ...tags);
+    try {
+      // A fill that is rejected because of a tag may leave the lease in place.
+      if ((await this.transport.send(this.key, command)) === null) void this.release();
+      else this.flight.end({ kind: "stored", data });
+    } catch (error) {
+      if (error instanceof CacheUnavailable) return void this.release();
+      await this.release({ error });
+      throw error;
+    }
+  }
+
+  /** Releases the lease. The callers that joined get the error, or read again if there is none. */
+  async release(failure?: { error: unknown }): Promise<void> {
+    clearInterval(this.#timer);
+    this.flight.end(failure ? { kind: "failed", ...failure } : { kind: "retry" });
+    await releaseToken(this.transport, this.key, this.token);
+  }
+}

@@ -1,0 +1,102 @@
+/// <reference types="node" preserve="true" />
+import { inspect } from "node:util";
+
+/** One tag, or a list of tags. */
+export type Tags = string | readonly string[];
+
+export interface Serializer {
+  dumps(value: unknown): string | Uint8Array;
+  loads(data: Buffer): unknown;
+}
+
+/** The options that a cache object has as defaults, and that each call can override. */
+export interface LoadOptions {
+  /** The TTL of a loaded value. Default: the namespace's default TTL. */
+  ttlMs?: number | undefined;
+  /** One caller reloads a value during this last part of its TTL. Default: 0 (off). */
+  refreshMs?: number | undefined;
+  /** How long a loader's null or undefined is cached; 0 turns that off. Default: `ttlMs`, or else 60 s. */
+  absentTtlMs?: number | undefined;
+  /** How long to wait for another caller's load. Default: 10 s. */
+  waitMs?: number | undefined;
+  /** Whether to call the loader, and store nothing, if the cache is unavailable. Default: false. */
+  failOpen?: boolean | undefined;
+}
+
+export interface CacheOptions extends LoadOptions {
+  /** The duration of a fill lease, which is renewed during the load. Default: 5 s. */
+  leaseMs?: number | undefined;
+  /** Renewal stops after this time, so that a hung loader does not block its key for ever. Default: 5 min. */
+  loadMaxMs?: number | undefined;
+  /** A command without a reply after this time fails with `CacheUnavailable`. Default: 10 s. */
+  timeoutMs?: number | undefined;
+  /** The maximum number of duplicates of the client for blocking commands. Default: 4. */
+  waitConnections?: number | undefined;
+  /** Default: JSON. */
+  serializer?: Serializer | undefined;
+}
+
+export interface LockOptions {
+  /** The lock expires this long after its last renewal. Default: 30 s. */
+  ttlMs?: number | undefined;
+  /** How long to wait for the lock; 0 tries once. Default: 10 s. */
+  waitMs?: number | undefined;
+  /** Cancels the wait. It has no effect after the lock has been acquired. */
+  signal?: AbortSignal | undefined;
+}
+
+/** Node.js fires a timer immediately if its delay is longer. */
+const TIMER_MAX_MS = 2 ** 31 - 1;
+
+export function serialize(serializer: Serializer, value: unknown): Buffer {
+  const data = serializer.dumps(value);
+  if (typeof data === "string" || data instanceof Uint8Array) return Buffer.from(data);
+  throw invalid("result of the serializer", data, "a string or bytes; cache only values that it supports");
+}
+
+export function invalid(name: string, value: unknown, expected: string): TypeError {
+  return new TypeError(`invalid ${name} ${inspect(value, { depth: 0 })}: expected ${expected}`);
+}
+
+export function integer(name: string, value: number, min: number, max = TIMER_MAX_MS): number {
+  if (Number.isInteger(value) && value >= min && value <= max) return value;
+  throw invalid(name, value, `an integer from ${min} to ${max}`);
+}
+
+export function ttl(name: string, value: number | undefined, min: number): number | undefined {
+  return value === undefined ? undefined : integer(name, value, min, Number.MAX_SAFE_INTEGER);
+}
+
+export function text(name: string, value: string): string {
+  if (typeof value !== "string") throw invalid(name, value, "a string");
+  return value;
+}
+
+export function record<T>(options: T): T {
+  if (typeof options === "object" && options !== null) return options;
+  throw invalid("options", options, "an object such as { ttlMs: 60000 }");
+}
+
+export function callable(name: string, value: unknown): void {
+  if (typeof value !== "function") throw invalid(name, value, "a function");
+}
+
+/** A string is one item, although it is iterable. */
+export function list(name: string, items: string | Iterable<string>): string[] {
+  if (typeof items === "string") return [items];
+  if (typeof items?.[Symbol.iterator] !== "function") throw invalid(`${name}s`, items, "a string or a list of strings");
+  return Array.from(new Set(items), (item) => text(name, item));
+}
+
+export type Settings = ReturnType<typeof settings>;
+
+export function settings(options: LoadOptions, defaults: LoadOptions) {
+  const ttlMs = ttl("ttlMs", record(options).ttlMs ?? defaults.ttlMs, 1);
+  return {
+    ttlMs,
+    refreshMs: ttl("refreshMs", options.refreshMs ?? defaults.refreshMs, 0) ?? 0,
+    absentTtlMs: ttl("absentTtlMs", options.absentTtlMs ?? defaults.absentTtlMs, 0) ?? ttlMs ?? 60_000,
+    waitMs: integer("waitMs", options.waitMs ?? defaults.waitMs ?? 10_000, 0),
+    failOpen: options.failOpen ?? defaults.failOpen ?? false,
+  };
+}

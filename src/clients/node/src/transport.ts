@@ -1,0 +1,112 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Adapter } from "./clients.js";
+import { CacheUnavailable, ignore } from "./errors.js";
+
+const UNAVAILABLE = /^(LOADING|CLUSTERDOWN|TRYAGAIN|MASTERDOWN|UNKNOWN|BUSY|THROTTLED|OOM)\b/;
+/** An error reply starts with its code. The clients' own errors, which are about connections, do not. */
+const ERROR_REPLY = /^[A-Z]{3,}( |$)/;
+const WAIT_SLICE_MS = 1000;
+const BACKOFF_FIRST_MS = 50;
+const BACKOFF_MAX_MS = 400;
+/** Longer than the backoff, so that a waiter finds the connection that was opened for it. */
+const IDLE_MS = 500;
+
+export type Command = [name: string, ...args: (string | Buffer)[]];
+export type Wait = { deadline: number; attempt: number };
+/** Receives a reply that arrives after its command has timed out, to undo the command. */
+type OnLate<T> = (reply: T) => void;
+
+/** Sends commands with a timeout, and keeps blocking commands off the application's connection. */
+export class Transport {
+  readonly #idle = new Map<Adapter, NodeJS.Timeout>();
+
+  /** `budget` is the number of duplicates that may still be opened. */
+  constructor(private readonly shared: Adapter, private readonly timeoutMs: number, private budget: number) {}
+
+  send<T>(key: string | undefined, command: Command, onLate?: OnLate<T>, wait?: Wait): Promise<T> {
+    return wait ? this.#wait(key, command, wait, onLate) : this.#limit(this.shared.send<T>(key, command), onLate);
+  }
+
+  /** Repeats a command whose key was busy: with `WAIT` if a duplicate is free, and otherwise after a backoff. */
+  async #wait<T>(key: string | undefined, command: Command, wait: Wait, onLate?: OnLate<T>): Promise<T> {
+    const connection = this.#take();
+    if (connection) {
+      const waitMs = until(wait.deadline, Math.min(WAIT_SLICE_MS, this.timeoutMs / 2, this.shared.timeoutMs / 2));
+      try {
+        const reply = await this.#limit(connection.send<T>(key, [...command, "WAIT", `${waitMs}`]), onLate);
+        this.#keep(connection);
+        return reply;
+      } catch {
+        // The failure may concern only the duplicate, so the shared connection decides the result.
+        this.#close(connection);
+      }
+    }
+    await backoff(wait);
+    return this.send(key, command, onLate);
+  }
+
+  #limit<T>(pending: Promise<T>, onLate?: OnLate<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      let deliver: OnLate<T> | undefined = resolve;
+      const timer = setTimeout(() => {
+        deliver = onLate;
+        reject(unavailable(new Error(`no reply within ${this.timeoutMs} ms (timeoutMs)`)));
+      }, this.timeoutMs);
+      const onError = (error: Error) => reject(isPermanent(error) ? error : unavailable(error));
+      pending.then((reply) => deliver?.(reply), onError).then(() => clearTimeout(timer));
+    });
+  }
+
+  /** Returns an idle duplicate. A new one connects in the background, so that connecting never delays a waiter. */
+  #take(): Adapter | undefined {
+    for (const [connection, timer] of this.#idle) {
+      clearTimeout(timer);
+      this.#idle.delete(connection);
+      return connection;
+    }
+    if (this.budget > 0) this.#open().catch(ignore);
+    return undefined;
+  }
+
+  async #open(): Promise<void> {
+    const connection = this.shared.duplicate();
+    if (!connection) return;
+    this.budget--;
+    try {
+      // Closing a client does not always stop a connection attempt, so a late success closes it again.
+      await this.#limit(connection.connectLike(this.shared), () => void connection.close().catch(ignore));
+      this.#keep(connection);
+    } catch {
+      this.#close(connection);
+    }
+  }
+
+  #keep(connection: Adapter): void {
+    this.#idle.set(connection, setTimeout(() => this.#close(connection), IDLE_MS).unref());
+  }
+
+  #close(connection: Adapter): void {
+    this.#idle.delete(connection);
+    this.budget++;
+    connection.close().catch(ignore);
+  }
+}
+
+function isPermanent(error: Error): boolean {
+  return error instanceof TypeError || (ERROR_REPLY.test(error.message) && !UNAVAILABLE.test(error.message));
+}
+
+function unavailable(cause: Error): CacheUnavailable {
+  return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause });
+}
+
+/** Returns the whole milliseconds until the deadline, from 1 to `maxMs`. */
+export function until(deadline: number, maxMs = Infinity): number {
+  return Math.max(1, Math.ceil(Math.min(maxMs, deadline - performance.now())));
+}
+
+/** Sleeps for an exponentially growing time with jitter, but not beyond the deadline. */
+export function backoff({ deadline, attempt }: Wait): Promise<void> {
+  const delayMs = Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** attempt) * (0.5 + Math.random() / 2);
+  return sleep(until(deadline, delayMs));
+}

@@ -1,0 +1,141 @@
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+import test from "node:test";
+import { deserialize, serialize } from "node:v8";
+import { Cache, CacheUnavailable } from "quorate";
+import { clients, deferred, observeDuplicates, startLoad, unique } from "./support.mjs";
+
+const never = () => assert.fail("the function must not be called");
+
+for (const [name, connect] of Object.entries(clients)) {
+  test(`${name}: waiters stay within the connection budget and off the shared connection`, async (t) => {
+    const client = await connect(t);
+    const { duplicates, blocked } = observeDuplicates(client, 2);
+    const keys = Array.from({ length: 20 }, unique);
+    const other = new Cache(await connect(t));
+    const loads = await Promise.all(keys.map((key) => startLoad(other, key)));
+    const shared = t.mock.method(client, "sendCommand");
+    const waiting = new Cache(client, { waitConnections: 2 }).getOrLoadMany(keys, never);
+    await blocked;
+    assert.equal(duplicates.length, 2);
+    await Promise.all(loads.map((finish, index) => finish(index)));
+    assert.deepEqual([...(await waiting).values()], [...keys.keys()]);
+    assert.ok(shared.mock.calls.every(({ arguments: [command] }) => !(command.args ?? command).includes("WAIT")));
+  });
+
+  test(`${name}: a waiter uses the database that the application has selected`, async (t) => {
+    const [client, other, key] = [await connect(t), await connect(t), unique()];
+    await client.set(key, '"database 0"');
+    await Promise.all([client.select(1), other.select(1)]);
+    const { blocked } = observeDuplicates(client);
+    const finish = await startLoad(new Cache(other), key);
+    const waiting = new Cache(client).getOrLoad(key, never);
+    await blocked;
+    await finish("database 1");
+    assert.equal(await waiting, "database 1");
+  });
+
+  test(`${name}: a waiter survives the failure of its duplicate`, async (t) => {
+    const [client, key] = [await connect(t), unique()];
+    const { duplicates, blocked } = observeDuplicates(client);
+    const finish = await startLoad(new Cache(await connect(t)), key);
+    const waiting = new Cache(client).getOrLoad(key, never);
+    await blocked;
+    duplicates[0].emit("error", new Error("connection reset"));
+    duplicates[0][name === "ioredis" ? "disconnect" : "destroy"]();
+    await finish(1);
+    assert.equal(await waiting, 1);
+  });
+
+  test(`${name}: the key prefix applies once to keys and locks`, async (t) => {
+    const [prefix, plain] = [unique(), await connect(t)];
+    const cache = new Cache(await connect(t, { keyPrefix: prefix, enableAutoPipelining: true }));
+    await cache.getOrLoad("a", () => 1);
+    await cache.withLock("job", {}, async (lock) => {
+      assert.equal(await plain.exists(`lock:${prefix}job`), 1);
+      await lock.set("b", 2);
+    });
+    assert.deepEqual([await plain.get(`${prefix}a`), await plain.get(`${prefix}b`)], ["1", "2"]);
+    await cache.delete(["a", "b"]);
+    assert.equal(await plain.exists([`${prefix}a`, `${prefix}b`]), 0);
+  });
+
+  for (const protocol of [2, 3]) {
+    test(`${name}: binary values survive with RESP${protocol}`, async (t) => {
+      const client = await connect(t, name === "ioredis" ? { protocol, stringNumbers: true } : { RESP: protocol });
+      const cache = new Cache(client, { serializer: { dumps: serialize, loads: deserialize } });
+      const [key, value] = [unique(), { at: new Date(0), bytes: Buffer.from([0, 255, 128]) }];
+      assert.deepEqual(await cache.getOrLoad(key, () => value), value);
+      assert.deepEqual(await cache.getOrLoad(key, never), value);
+    });
+  }
+
+  test(`${name}: a signal cancels the wait for a lock, which stays available`, async (t) => {
+    const [client, lock] = [await connect(t), unique()];
+    const { blocked } = observeDuplicates(client);
+    const cache = new Cache(client);
+    await cache.withLock(lock, {}, async () => {
+      const controller = new AbortController();
+      const waiting = cache.withLock(lock, { signal: controller.signal }, never);
+      await blocked;
+      controller.abort(new Error("cancelled"));
+      await assert.rejects(waiting, /cancelled/);
+    });
+    assert.equal(await cache.withLock(lock, {}, () => "acquired"), "acquired");
+  });
+}
+
+test("a lease that is granted after the timeout is released", async (t) => {
+  const [client, key, resume] = [await clients["node-redis"](t), unique(), deferred()];
+  const delayed = {
+    connect: never,
+    sendCommand: (...args) => client.sendCommand(...args).then((reply) => resume.promise.then(() => reply)),
+  };
+  await assert.rejects(new Cache(delayed, { timeoutMs: 50, leaseMs: 60_000 }).getOrLoad(key, never), CacheUnavailable);
+  resume.resolve();
+  assert.equal(await new Cache(client).getOrLoad(key, () => 1), 1);
+});
+
+test("a body that blocks the event loop beyond the TTL loses the lock", async (t) => {
+  const cache = new Cache(await clients.ioredis(t));
+  const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600);
+  await assert.rejects(cache.withLock(unique(), { ttlMs: 500 }, block), { name: "LockLost" });
+});
+
+test("the wrapper computes the key and the tags from the arguments", async (t) => {
+  const [cache, prefix] = [new Cache(await clients.ioredis(t)), unique()];
+  const add = t.mock.fn((a, b) => a + b);
+  const cached = cache.wrap(add, { key: (a, b) => `${prefix}:${a}:${b}`, tags: (a) => `${prefix}:${a}` });
+  assert.deepEqual([await cached(1, 2), await cached(1, 2), await cached(2, 2)], [3, 3, 4]);
+  assert.equal(add.mock.callCount(), 2);
+  await cache.invalidate(`${prefix}:1`);
+  assert.deepEqual([await cached(1, 2), await cached(2, 2)], [3, 4]);
+  assert.equal(add.mock.callCount(), 3);
+});
+
+test("bad arguments are named in the error", async (t) => {
+  const client = await clients.ioredis(t);
+  const cache = new Cache(client, { failOpen: true });
+  const calls = [
+    [() => new Cache("redis://localhost"), /invalid client 'redis:/],
+    [() => new Cache(client, { leaseMs: 60_001 }), /invalid leaseMs 60001: expected an integer from 1 to 60000/],
+    [() => new Cache(client, { serializer: JSON }), /invalid serializer.dumps undefined/],
+    [() => cache.getOrLoad(42, never), /invalid key 42/],
+    [() => cache.getOrLoad("a", "value"), /invalid loader 'value'/],
+    [() => cache.getOrLoad("a", never, 60), /invalid options 60/],
+    [() => cache.getOrLoad("a", never, { ttlMs: 0 }), /invalid ttlMs 0/],
+    [() => cache.getOrLoad("a", never, { tags: [7] }), /invalid tag 7/],
+    [() => cache.getOrLoad(unique(), () => never), /invalid result of the serializer undefined/],
+    [() => cache.getOrLoadMany([unique()], () => [1]), /invalid result of the loader \[ 1 \]/],
+    [() => cache.wrap(never, { key: "user:{id}" }), /invalid key 'user:{id}': expected a function/],
+    [() => cache.invalidate("a", "b"), /expected one tag or one list of tags/],
+    [() => cache.delete(undefined), /invalid keys undefined/],
+    [() => cache.withLock("a", never), /invalid body/],
+    [() => cache.withLock("a", { waitMs: Infinity }, never), /invalid waitMs Infinity/],
+  ];
+  for (const [call, message] of calls) await assert.rejects(async () => call(), { name: "TypeError", message });
+});
+
+test("require and import return the same classes", () => {
+  assert.equal(createRequire(import.meta.url)("quorate").CacheUnavailable, CacheUnavailable);
+});

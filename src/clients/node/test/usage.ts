@@ -1,0 +1,49 @@
+// This file is only compiled, with `tsc --strict` against the installed package.
+
+import { Cluster, Redis } from "ioredis";
+import { Cache, CacheUnavailable, type Lock, type Serializer } from "quorate";
+import { createClient, createClientPool, createCluster, createSentinel } from "redis";
+
+type User = { id: number; name: string };
+declare function findUser(id: number): Promise<User | undefined>;
+declare const serializer: Serializer;
+
+const nodes = [{ host: "localhost", port: 7270 }];
+const cache = new Cache(new Redis(), { ttlMs: 60_000, serializer });
+new Cache(new Redis({ sentinels: nodes, name: "quorate" }));
+new Cache(new Cluster(nodes));
+new Cache(createClient({ RESP: 2 }));
+new Cache(createClient({ RESP: 3 }));
+new Cache(createClientPool());
+new Cache(createCluster({ rootNodes: [{ url: "redis://localhost:7370" }] }));
+new Cache(createSentinel({ name: "quorate", sentinelRootNodes: nodes }));
+// @ts-expect-error: An address is not a client.
+new Cache("redis://localhost");
+
+export async function use(signal: AbortSignal): Promise<unknown> {
+  const user: User | null = await cache.getOrLoad("user:1", () => findUser(1), { tags: "users", failOpen: true });
+  // @ts-expect-error: The user may be absent.
+  user.name;
+
+  const fromMap: Map<string, User> = await cache.getOrLoadMany(["1"], async () => new Map([["1", await findUser(1)]]));
+  const fromObject: Map<string, number> = await cache.getOrLoadMany(
+    new Set(["a"]),
+    (keys) => Object.fromEntries(keys.map((key) => [key, key.length])),
+    { tags: (key) => [key, "all"] },
+  );
+
+  const cached = cache.wrap(findUser, { key: (id) => `user:${id.toFixed()}`, tags: () => "users" });
+  const wrapped: User | null = await cached(1);
+  // @ts-expect-error: The wrapper has the parameters of the function.
+  await cached("1");
+
+  await cache.invalidate(["users"]).catch((error) => error instanceof CacheUnavailable && error.cause);
+  await cache.delete("user:1");
+
+  const fence: number = await cache.withLock("{job}", { waitMs: 0, signal }, async (lock: Lock) => {
+    lock.signal.throwIfAborted();
+    await lock.set("{job}:report", { rows: 1 }, { ttlMs: 1000 });
+    return lock.fence;
+  });
+  return [fromMap, fromObject, wrapped, fence];
+}
