@@ -1,0 +1,210 @@
+"""Reads under fill leases. A read of one key is a batch of one."""
+
+import logging
+import math
+import os
+import threading
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+
+from ._errors import CacheUnavailable, WaitTimeout
+from ._options import Settings, Tags, strings
+from ._runtime import Command, Runtime
+
+_log = logging.getLogger("quorate")
+
+
+@dataclass(eq=False)
+class Flight:
+    """The callers in this process that wait for one key. Without an accepted fill or an error, they read again."""
+
+    ended: Any
+    accepted: bool = False
+    data: bytes | None = None
+    error: Exception | None = None
+
+
+class Flights:
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._table: dict[tuple[Hashable, str], Flight] = {}
+
+    def join(self, runtime: Runtime, key: str) -> tuple[Flight, bool]:
+        """Returns the key's flight, and whether this call created it."""
+        created = Flight(runtime.event())
+        with self._mutex:
+            flight = self._table.setdefault((runtime.scope, key), created)
+        return flight, flight is created
+
+    def take(self, runtime: Runtime, key: str, only: Flight | None = None) -> Flight:
+        """Removes the key's flight, so that no more callers join it. Without one, returns an empty flight."""
+        with self._mutex:
+            flight = self._table.get((runtime.scope, key))
+            found = flight is not None and only in (None, flight)
+            return self._table.pop((runtime.scope, key)) if found else Flight(runtime.event())
+
+
+_flights = Flights()
+if hasattr(os, "register_at_fork"):
+    # A forked process lacks the threads that would end its flights and unlock the mutex.
+    os.register_at_fork(after_in_child=lambda: Flights.__init__(_flights))
+
+
+@dataclass
+class Read:
+    """One call that reads keys, loads those for which it gets a lease, and waits for the others."""
+
+    runtime: Runtime
+    settings: Settings
+    loader: Callable[[list[str]], Awaitable[Mapping[str, Any]]]
+    tags: Callable[[str], Tags]
+    values: dict[str, Any] = field(default_factory=dict)
+    leases: dict[str, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
+
+    async def request(self, keys: list[str]) -> dict[str, Any]:
+        commands = [("CACHE.GET", key, *self.settings.read_arguments) for key in keys]
+        return dict(zip(keys, await self.runtime.batch(commands)))
+
+    async def resolve(self, replies: dict[str, Any]) -> dict[str, Any]:
+        """Returns a value or None for each key, given the replies to the first reads."""
+        keys = list(replies)
+        deadline = None
+        try:
+            while (failure := self._record(replies)) is None:
+                # Loading comes before waiting, so that overlapping batches cannot wait for each other.
+                if self.leases:
+                    await self._load_and_fill()
+                if not (pending := [key for key in keys if key not in self.values]):
+                    return self.values
+                deadline = deadline or monotonic() + self.settings.wait_ms / 1000
+                replies = await self._wait_for(pending[0], deadline)
+                if not any(isinstance(reply, Exception) for reply in replies.values()):
+                    replies |= await self.request([k for k in pending if k not in self.values and k not in replies])
+        finally:
+            await self._release()
+        if not (self.settings.fail_open and isinstance(failure, CacheUnavailable)):
+            raise failure
+        loaded = await self._load([key for key in keys if key not in self.values])
+        return self.values | {key: self.settings.loads(data) for key, data in loaded.items()}
+
+    def _record(self, replies: dict[str, Any]) -> Exception | None:
+        """Records the leases and values in replies to CACHE.GET, and returns the most serious error among them."""
+        results = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
+        # All leases are recorded first, so that they are released if the serializer fails.
+        self.leases |= {key: token for key, (_, token) in results.items() if token}
+        for key, (data, token) in results.items():
+            if token:
+                _flights.join(self.runtime, key)
+            if data is not None or token == 0:
+                self.values[key] = self.settings.loads(data)
+        errors = [reply for reply in replies.values() if isinstance(reply, Exception)]
+        return min(errors, key=lambda error: isinstance(error, CacheUnavailable), default=None)
+
+    async def _wait_for(self, key: str, deadline: float) -> dict[str, Any]:
+        """Waits for another caller's load. Returns the key's new reply, if this caller has read one."""
+        if monotonic() < deadline:
+            flight, created = _flights.join(self.runtime, key)
+            if created:
+                return {key: await self._watch(key, flight, deadline)}
+            if await self.runtime.wait(flight.ended, deadline - monotonic()):
+                if flight.error is not None:
+                    raise flight.error
+                if flight.accepted:
+                    self.values[key] = self.settings.loads(flight.data)
+                return {}
+        raise WaitTimeout(f"{key!r} is still being loaded after {self.settings.wait_ms / 1000:g} s: increase `wait`")
+
+    async def _watch(self, key: str, flight: Flight, deadline: float) -> Any:
+        """Waits at the server on behalf of the whole flight, so that the flight occupies only one connection."""
+        reply: Any = [None, None]
+        try:
+            while reply == [None, None] and (left := deadline - monotonic()) > 0:
+                wait_ms = math.ceil(min(left, self.runtime.block_seconds) * 1000)
+                reply = await self.runtime.send("CACHE.GET", key, "FILL", self.settings.lease_ms, "WAIT", wait_ms)
+                if not isinstance(reply, Exception) and reply[1]:
+                    self.leases[key] = reply[1]
+                if flight.error is not None:
+                    raise flight.error
+            return reply
+        finally:
+            if key not in self.leases:
+                _flights.take(self.runtime, key, only=flight).ended.set()
+
+    async def _load(self, keys: list[str]) -> dict[str, bytes | None]:
+        loaded = await self.loader(list(keys))
+        if not isinstance(loaded, Mapping):
+            raise TypeError(f"the loader returned {type(loaded).__name__}: expected a mapping from keys to values")
+        strings("key from the loader", loaded)  # A mapping by numeric id would make all keys absent.
+        return {key: None if (value := loaded.get(key)) is None else self.settings.dumps(value) for key in keys}
+
+    async def _load_and_fill(self) -> None:
+        finished = self.runtime.event()
+        try:
+            self.runtime.spawn(self._renew(dict(self.leases), finished))
+            tags = {key: strings("tag", self.tags(key)) for key in self.leases}
+            loaded = await self._load(list(self.leases))
+            self.values |= {key: self.settings.loads(data) for key, data in loaded.items()}
+        except Exception as error:
+            refreshing = all(key in self.values for key in self.leases)
+            await self._release(error)
+            if not refreshing:
+                raise
+            _log.warning("refresh-ahead failed, so the cached value is returned", exc_info=True)
+        else:
+            finished.set()
+            await self._fill(loaded, tags)
+        finally:
+            finished.set()
+
+    async def _fill(self, loaded: dict[str, bytes | None], tags: dict[str, list[str]]) -> None:
+        # A caller that arrives after the fill was sent may have arrived after an invalidation too. It must not get
+        # this result, so the flights leave the table first.
+        flights = {key: _flights.take(self.runtime, key) for key in loaded}
+        failure = None
+        try:
+            commands = [self._fill_command(key, data, tags[key]) for key, data in loaded.items()]
+            for key, reply in zip(loaded, await self.runtime.batch(commands)):
+                if isinstance(reply, CacheUnavailable):
+                    _log.warning("the value of %r may not have been stored: %s", key, reply)
+                elif isinstance(reply, Exception):
+                    failure = flights[key].error = reply
+                else:
+                    del self.leases[key]
+                    flights[key].accepted = reply == b"OK"
+                    flights[key].data = loaded[key]
+        finally:
+            for flight in flights.values():
+                flight.ended.set()
+        await self._release()
+        if failure is not None:
+            raise failure
+
+    def _fill_command(self, key: str, data: bytes | None, tags: list[str]) -> Command:
+        fill = ("FILL", self.leases[key], *(("TAGS", len(tags), *tags) if tags else ()))
+        if data is not None:
+            return ("CACHE.SET", key, data, *(("PX", self.settings.ttl_ms) if self.settings.ttl_ms else ()), *fill)
+        if self.settings.absent_ttl_ms:
+            return ("CACHE.ABSENT", key, "PX", self.settings.absent_ttl_ms, *fill)
+        return ("CACHE.RELEASE", key, self.leases[key])
+
+    async def _renew(self, leases: dict[str, int], finished: Any) -> None:
+        deadline = monotonic() + self.settings.load_max_ms / 1000
+        while leases and not await self.runtime.wait(finished, self.settings.lease_ms / 3000):
+            commands = [("CACHE.RENEW", key, token, self.settings.lease_ms) for key, token in leases.items()]
+            replies = await self.runtime.batch(commands) if monotonic() < deadline else [0] * len(leases)
+            for key, reply in zip(list(leases), replies):
+                if reply == 0 and not finished.is_set():
+                    del leases[key]
+                    _flights.take(self.runtime, key).ended.set()
+
+    async def _release(self, error: Exception | None = None) -> None:
+        """Ends the flights of the unused leases, and releases the leases. If that fails, they expire."""
+        leases, self.leases = self.leases, {}
+        for key in leases:
+            flight = _flights.take(self.runtime, key)
+            flight.error = error
+            flight.ended.set()
+        if leases:
+            await self.runtime.shield(self.runtime.batch([("CACHE.RELEASE", *lease) for lease in leases.items()]))

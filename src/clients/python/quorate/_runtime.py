@@ -1,0 +1,90 @@
+"""The package's logic is written once, as coroutines over a `Runtime` that provides I/O and concurrency. The coroutines
+of `ThreadRuntime` block instead of suspending, so `run` can execute that logic without an event loop."""
+
+import asyncio
+import contextlib
+import inspect
+import threading
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from typing import Any, TypeAlias, TypeVar, cast
+
+from ._errors import classify
+
+T = TypeVar("T")
+Command: TypeAlias = Sequence[object]
+_tasks: set[asyncio.Task[Any]] = set()  # The event loop keeps only weak references to tasks.
+
+
+def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as finished:
+        return cast(T, finished.value)
+    raise AssertionError("a coroutine of the synchronous client was suspended")
+
+
+class Runtime:
+    event: Callable[[], Any] = asyncio.Event
+
+    def __init__(self, client: Any, timeout: float | None) -> None:
+        if inspect.iscoroutinefunction(client.execute_command) == isinstance(self, ThreadRuntime):
+            raise TypeError("wrong client: use quorate.Cache with redis, and quorate.asyncio.Cache with redis.asyncio")
+        self._client = client
+        self._timeout: float | None = timeout
+        self.scope: Hashable = object()  # Caches with equal scopes share their loads.
+        # A blocking command must return before the client takes the silence for a failure.
+        socket_timeout: float | None = client.get_connection_kwargs().get("socket_timeout")
+        self.block_seconds: float = min(1, (timeout or 2) / 2, (socket_timeout or 2) / 2)
+
+    async def send(self, *command: object) -> Any:
+        """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
+        try:
+            return await self._complete(self._client.execute_command(*command, NEVER_DECODE=True))
+        except Exception as error:
+            return classify(error)
+
+    async def batch(self, commands: Sequence[Command]) -> list[Any]:
+        if len(commands) <= 1:
+            return [await self.send(*command) for command in commands]
+        try:
+            pipeline = self._client.pipeline(transaction=False)
+            for command in commands:
+                pipeline.execute_command(*command, NEVER_DECODE=True)
+            replies = await self._complete(pipeline.execute(raise_on_error=False))
+        except Exception as error:
+            replies = [error] * len(commands)
+        return [classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
+
+    async def _complete(self, call: Any) -> Any:
+        async with asyncio.timeout(self._timeout):
+            return await call
+
+    async def wait(self, event: Any, seconds: float | None) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await event.wait()
+        return bool(event.is_set())
+
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> Any:
+        _tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(_tasks.discard)
+        return task
+
+    async def shield(self, work: Coroutine[Any, Any, Any]) -> Any:
+        return await asyncio.shield(self.spawn(work))
+
+
+class ThreadRuntime(Runtime):
+    event = threading.Event
+
+    async def _complete(self, call: Any) -> Any:
+        return call
+
+    async def wait(self, event: Any, seconds: float | None) -> bool:
+        return bool(event.wait(seconds))
+
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
+        threading.Thread(target=run, args=(work,), name="quorate", daemon=True).start()
+
+    async def shield(self, work: Coroutine[Any, Any, Any]) -> Any:
+        return await work
