@@ -31,9 +31,11 @@ pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
 /// one step.
 pub const INVALIDATION_SCAN_BATCH: usize = 512;
-/// How long an invalidation is retained after all keys that it covers are removed. It exceeds the longest
-/// fill lease by more than the possible clock skew.
-pub const INVALIDATION_RETENTION: Duration = Duration::from_secs(2 * REQUEST_TIMEOUT_MAX.as_secs());
+/// The time between a scan that found no invalidated key and the purge of its invalidations. Without it, an old fill lease
+/// would cause one scan after another.
+pub const INVALIDATION_PURGE_DELAY: Duration = Duration::from_secs(10);
+/// The age from which a renewed fill lease is revoked if the group's table of invalidations is half full, in ms.
+pub const OLD_FILL_LEASE_MS: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
 /// Minimum number of keys examined in one step of the scan for idle keys.
 pub const IDLE_SCAN_BATCH_MIN: usize = 2048;
 /// Every `RECONCILE_INTERVAL`, the scan for idle keys examines a group's key count divided by this number.

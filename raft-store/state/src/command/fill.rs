@@ -1,18 +1,19 @@
-//! `fill`: stores the result of a fetch from the origin, and ends the key's fill lease (see `map/fill_lease.rs`).
+//! `fill` and `renew-fill-lease`: the commands of a client that has a key's fill lease (see `map/fill_lease.rs`).
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::mutant;
+use serde::{Deserialize, Serialize};
 
 use super::{
     Access, Command, CommandCodec, CommandKind, Condition, Content, Delete, Expiry, Growth, LockValue,
-    Rejection, Reply, Set,
+    Rejection, Reply, Set, Tags, Touch,
 };
-use crate::map::{KeyLocation, TtlMap};
+use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
 /// Store a fetched value, or a marker that there is none. The reply is [`Reply::Written`].
 ///
-/// A fill token is the version of its lease. If that lease has expired or was revoked, the command is rejected with
+/// A fill token is the fencing token of its lease. If that lease has expired or was revoked, the command is rejected with
 /// [`Rejection::VersionMismatch`]. If a tag of the value was invalidated since the token was issued, only the lease ends, and
 /// the reply is [`Reply::Deleted`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,13 +38,14 @@ impl Fill {
     }
 
     /// Returns the command that deletes a key, and gives its lease to a placeholder `owner` that fetches nothing.
-    pub fn marker(key: Key, owner: &str, ttl_ms: u64, token: Option<u64>) -> Self {
+    /// Invalidating one of the `tags` removes the marker.
+    pub fn marker(key: Key, owner: &str, ttl_ms: u64, tags: Tags, token: Option<u64>) -> Self {
         let set = Box::new(Set {
             key: key.fill_lease(),
             value: LockValue { owner: owner.to_owned(), fence: 0 }.encode(),
-            content: Content::Json,
+            content: Content::Json.tagged(tags),
             expiry: Expiry::AfterMs(ttl_ms),
-            condition: Condition::None,
+            condition: token.map_or(Condition::None, Condition::TagsSince),
         });
         Self { key, lease: set.key.clone(), token, set }
     }
@@ -70,15 +72,16 @@ impl CommandKind for Fill {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let is_current = match self.token {
-            Some(_) if mutant!(TrustFences) => Condition::Present,
-            Some(token) => Condition::Version(token),
-            None => Condition::None,
-        };
-        map.admit(KeyLocation::of(&self.lease), is_current)?;
-        let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
+        admit_lease(map, &self.lease, self.token)?;
         let set = Command::Set(Set::clone(&self.set));
         if self.set.key == self.lease {
+            let is_outdated = map
+                .invalidations
+                .check_tags(KeyLocation::of(&self.key), &self.set.content, self.set.condition)
+                .is_err();
+            if is_outdated {
+                return Ok(delete(&self.lease).apply(None, map));
+            }
             delete(&self.key).apply(None, map);
             return Ok(set.apply(None, map));
         }
@@ -110,11 +113,63 @@ impl CommandCodec for Fill {
     }
 }
 
+/// Restart the TTL of a fill lease, or release it. The reply is [`Reply::Written`] or [`Reply::Deleted`], respectively.
+///
+/// If the lease has ended, the command is rejected with [`Rejection::VersionMismatch`]. It therefore neither revives a
+/// revoked lease nor affects another client's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewFillLease {
+    /// The key of the fill lease.
+    pub lease: Key,
+    /// The fill token.
+    pub token: u64,
+    /// The time to live from now on, in milliseconds of group time. 0 releases the lease.
+    pub ttl_ms: u64,
+}
+
+impl CommandKind for RenewFillLease {
+    const TAG: u8 = 123;
+    const NAME: &str = "renew-fill-lease";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.lease, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        admit_lease(map, &self.lease, Some(self.token))?;
+        let command = match self.ttl_ms {
+            0 => delete(&self.lease),
+            ttl_ms => Command::Touch(Touch { key: self.lease.clone(), ttl_ms, condition: Condition::None }),
+        };
+        Ok(command.apply(None, map))
+    }
+}
+
+/// Checks that the group owns the lease's slot, and that `token` belongs to the current lease.
+fn admit_lease(map: &TtlMap, lease: &Key, token: Option<u64>) -> Result<(), Rejection> {
+    let found = map.admit(KeyLocation::of(lease), Condition::None)?;
+    let current = found.as_ref().and_then(fill_token);
+    if token.is_none() || current == token || (mutant!(TrustFences) && found.is_some()) {
+        Ok(())
+    } else {
+        Err(Rejection::VersionMismatch { current: None })
+    }
+}
+
+/// Returns the token of a fill lease, or `None` for a marker. Unlike the lease's version, it survives a renewal.
+pub(crate) fn fill_token(lease: &FoundRecord<'_>) -> Option<u64> {
+    LockValue::of(lease).ok().map(|lease| lease.fence).filter(|token| *token > 0)
+}
+
+fn delete(key: &Key) -> Command {
+    Command::Delete(Delete { key: key.clone(), condition: Condition::None })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::arbitrary::packed;
-    use crate::command::{AcquireLock, Finish, Invalidate, Invalidation, Prepare, Tags, Txn, TxnId};
+    use crate::command::{AcquireLock, Finish, Invalidate, Invalidation, Prepare, Txn, TxnId};
     use crate::map::{Lookup, SlotSet};
 
     fn key() -> Key {
@@ -140,6 +195,19 @@ mod tests {
         Command::Fill(Fill::value(set, token))
     }
 
+    fn absent(token: Option<u64>) -> Command {
+        Command::Fill(Fill::marker(key(), Fill::ABSENT, 100, Tags::of(["red"]).unwrap(), token))
+    }
+
+    fn renew(token: u64, ttl_ms: u64) -> Command {
+        Command::RenewFillLease(RenewFillLease { lease: key().fill_lease(), token, ttl_ms })
+    }
+
+    fn invalidate_red() -> Command {
+        let invalidations = vec![Invalidation::Tag(0, "red".into())];
+        Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations })
+    }
+
     /// Returns whether the key and its lease exist.
     fn presence(map: &TtlMap) -> [bool; 2] {
         [key(), key().fill_lease()].map(|key| matches!(map.get(&key), Lookup::Hit(_)))
@@ -151,7 +219,7 @@ mod tests {
         let revoked = lease(&mut map);
         apply(&mut map, Command::Delete(Delete { key: key(), condition: Condition::None }));
         let current = lease(&mut map);
-        for stale in [fill(revoked), Command::Fill(Fill::marker(key(), Fill::ABSENT, 100, Some(revoked)))] {
+        for stale in [fill(revoked), absent(Some(revoked)), renew(revoked, 100), renew(revoked, 0)] {
             assert!(matches!(apply(&mut map, stale), Reply::Rejected(Rejection::VersionMismatch { .. })));
             assert_eq!(presence(&map), [false, true]);
         }
@@ -161,11 +229,48 @@ mod tests {
 
     #[test]
     fn invalidated_tag_ends_the_lease_without_a_value() {
+        for store in [fill, |token| absent(Some(token))] {
+            let mut map = TtlMap::owning_all();
+            let token = lease(&mut map);
+            apply(&mut map, invalidate_red());
+            assert!(
+                matches!(apply(&mut map, renew(token, 100)), Reply::Written(_)),
+                "the tags are not known yet"
+            );
+            assert!(matches!(apply(&mut map, store(token)), Reply::Deleted { .. }));
+            assert_eq!(presence(&map), [false, false]);
+        }
+    }
+
+    #[test]
+    fn renewal_keeps_the_token_and_revives_no_lease() {
+        let mut map = TtlMap::owning_all();
+        let is_refused = |reply: Reply| matches!(reply, Reply::Rejected(Rejection::VersionMismatch { .. }));
+        let released = lease(&mut map);
+        assert!(matches!(apply(&mut map, renew(released, 0)), Reply::Deleted { deleted: true, .. }));
+        assert!(is_refused(apply(&mut map, renew(released, 100))));
+        let token = lease(&mut map);
+        apply(&mut map, renew(token, 1_000));
+        let mut apply_at =
+            |time_ms, command| map.apply(&packed(time_ms, 0, &[command])).unwrap().replies.remove(0);
+        assert!(matches!(apply_at(1_000, renew(token, 10)), Reply::Written(_)));
+        assert!(is_refused(apply_at(1_010, renew(token, 10))), "the lease has expired");
+        let token = lease(&mut map);
+        apply(&mut map, renew(token, 1_000));
+        assert!(matches!(apply(&mut map, fill(token)), Reply::Written(_)));
+        assert!(is_refused(apply(&mut map, renew(token, 0))));
+        assert_eq!(presence(&map), [true, false]);
+    }
+
+    #[test]
+    fn marker_is_removed_by_its_tag_but_not_by_a_token() {
         let mut map = TtlMap::owning_all();
         let token = lease(&mut map);
-        let invalidations = vec![Invalidation::Tag(0, "red".into())];
-        apply(&mut map, Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations }));
-        assert!(matches!(apply(&mut map, fill(token)), Reply::Deleted { .. }));
+        apply(&mut map, absent(Some(token)));
+        for token in [0, token, map.version()] {
+            assert!(matches!(apply(&mut map, renew(token, 0)), Reply::Rejected(_)));
+        }
+        apply(&mut map, invalidate_red());
         assert_eq!(presence(&map), [false, false]);
     }
 
@@ -174,7 +279,7 @@ mod tests {
         let mut map = TtlMap::owning_all();
         let token = lease(&mut map);
         apply(&mut map, fill(token));
-        let txn = Txn::new(Vec::new(), vec![Command::Fill(Fill::marker(key(), Fill::ABSENT, 100, None))]);
+        let txn = Txn::new(Vec::new(), vec![absent(None)]);
         let prepare = Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) };
         apply(&mut map, Command::Prepare(prepare));
         apply(&mut map, Command::Finish(Finish { id: TxnId(1), commits: true }));

@@ -36,7 +36,7 @@ impl LockValue {
         serde_json::to_vec(self).expect("a string and a number are valid JSON").into()
     }
 
-    fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
+    pub(super) fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
         // Every replica would otherwise parse a value of any size.
         if found.uncompressed_len() > LOCK_VALUE_BYTES_MAX as u64 {
             return Err(not_a_lock());

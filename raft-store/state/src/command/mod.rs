@@ -71,7 +71,8 @@ pub use dispatch::Access;
 use dispatch::{CommandCodec, CommandKind, commands};
 pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, SetTtlPolicies, Touch};
 pub use expiry_option::Expiry;
-pub use fill::Fill;
+pub(crate) use fill::fill_token;
+pub use fill::{Fill, RenewFillLease};
 pub use get::Get;
 pub use hyperloglog::{PfAdd, PfMerge};
 pub use idempotency::Idempotent;
@@ -205,6 +206,8 @@ commands! {
     ReleaseLock,
     /// Store the result of a fetch under a fill lease.
     Fill,
+    /// Renew or release a fill lease.
+    RenewFillLease,
     /// Import entries from a backup or another store.
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.

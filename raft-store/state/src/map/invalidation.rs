@@ -23,7 +23,7 @@ use super::{
     put_slot_set, slot_set,
 };
 use crate::command::{
-    Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim,
+    Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim, fill_token,
 };
 
 /// The invalidations that have not been purged yet.
@@ -104,6 +104,18 @@ impl InvalidationTable {
         self.0.is_none()
     }
 
+    /// Returns whether the table has reached half of one of its limits.
+    pub fn is_half_full(&self) -> bool {
+        let (count, bytes) = self.usage();
+        count >= INVALIDATIONS_MAX / 2 || bytes >= INVALIDATIONS_BYTES_MAX / 2
+    }
+
+    /// Returns the number of invalidations, and the total length of their prefixes and tags.
+    fn usage(&self) -> (usize, usize) {
+        let namespaces = self.all().iter().flat_map(|scope| scope.namespaces.values());
+        (self.all().iter().map(SlotInvalidations::len).sum(), namespaces.map(|names| names.bytes).sum())
+    }
+
     fn add(&mut self, slots: &SlotSet, all: &[(Invalidation, u64)]) {
         if all.is_empty() || slots.is_empty() {
             return;
@@ -157,9 +169,7 @@ impl InvalidationTable {
         if all.iter().any(|one| covers_locked_key(one, keyspace, txns)) {
             return Err(Rejection::Locked);
         }
-        let known: usize = self.all().iter().map(SlotInvalidations::len).sum();
-        let namespaces = self.all().iter().flat_map(|scope| scope.namespaces.values());
-        let known_bytes: usize = namespaces.map(|names| names.bytes).sum();
+        let (known, known_bytes) = self.usage();
         let new_bytes: usize = all.iter().map(|one| one.name().len()).sum();
         if known + all.len() > INVALIDATIONS_MAX || known_bytes + new_bytes > INVALIDATIONS_BYTES_MAX {
             return Err(Rejection::TooMany);
@@ -224,23 +234,42 @@ fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Tr
     })
 }
 
+/// The result of one step of the scan for invalidated entries.
+#[derive(Debug, Default)]
+pub struct InvalidatedKeys {
+    /// The entries to remove.
+    pub victims: Vec<Victim>,
+    /// The lowest token of the fill leases that remain. Later invalidations must be kept, because the tags of the value
+    /// are checked against them only when it is stored.
+    pub oldest_fill_token: Option<u64>,
+    /// The position to resume from, if there are more entries.
+    pub next: Option<Position>,
+}
+
 impl KeyView<'_> {
-    /// Scans the next `limit` entries and returns those that are invalidated, with the position to resume
-    /// from if there are more.
-    pub fn invalidated_keys(&self, from: Position, limit: usize) -> (Vec<Victim>, Option<Position>) {
-        let (mut found, mut remaining, mut last) = (Vec::new(), limit, None);
+    /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before group time
+    /// `leases_before_ms` count as invalidated too.
+    pub fn invalidated_keys(&self, from: Position, limit: usize, leases_before_ms: u64) -> InvalidatedKeys {
+        let (mut found, mut remaining, mut last) = (InvalidatedKeys::default(), limit, None);
         let slots = (from.slot..SLOTS).filter(|slot| self.keyspace.owns(*slot));
         for (position, entry) in self.keyspace.slots().entries(slots, from) {
             if remaining == 0 && last != Some(position) {
-                return (found, Some(position));
+                found.next = Some(position);
+                break;
             }
             remaining = remaining.saturating_sub(1);
             last = Some(position);
-            if self.invalidations.covers(&entry, position.slot) {
-                found.push(Victim { position, version: entry.record.stamp.version });
+            let stamp = &entry.record.stamp;
+            let token = if entry.record.key.namespace & FILL_LEASES == 0 { None } else { fill_token(&entry) };
+            if self.invalidations.covers(&entry, position.slot)
+                || (token.is_some() && stamp.created_ms < leases_before_ms)
+            {
+                found.victims.push(Victim { position, version: stamp.version });
+            } else {
+                found.oldest_fill_token = found.oldest_fill_token.into_iter().chain(token).min();
             }
         }
-        (found, None)
+        found
     }
 }
 

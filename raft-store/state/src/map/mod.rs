@@ -71,7 +71,7 @@ pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use fill_lease::revoke_fill_lease;
 pub(crate) use flush::flush;
-pub use invalidation::InvalidationTable;
+pub use invalidation::{InvalidatedKeys, InvalidationTable};
 pub(crate) use invalidation::{invalidated, put_invalidated};
 pub use key_summary::KeySummary;
 pub(crate) use keyspace::MapHeader;

@@ -1,15 +1,16 @@
 //! Garbage collection of invalidated entries, and then of the invalidations themselves.
 //!
 //! Invalidated entries are already invisible, so the leader scans the map incrementally and evicts those it
-//! finds. An invalidation is dropped once a full scan finds nothing, but not before the longest fill lease
-//! has expired: a value fetched before the invalidation must not be written after it.
+//! finds. An invalidation is dropped once a full scan finds nothing, but not while an older fill lease exists: a
+//! value fetched before the invalidation must not be written after it. A lease can be renewed without end, so old
+//! leases are revoked before they let the table of invalidations fill up.
 
 use parking_lot::Mutex;
 use quorate_state::command::{Command, Evict, PurgeInvalidations};
-use quorate_state::map::{Position, TtlMap};
+use quorate_state::map::{InvalidatedKeys, Position, TtlMap};
 use tokio::time::Instant;
 
-use crate::limits::{INVALIDATION_RETENTION, INVALIDATION_SCAN_BATCH};
+use crate::limits::{INVALIDATION_PURGE_DELAY, INVALIDATION_SCAN_BATCH, OLD_FILL_LEASE_MS};
 
 /// The garbage collection scan for invalidated entries in one group.
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ struct SweepState {
 #[derive(Debug)]
 struct SweepPass {
     begin: SweepStart,
+    oldest_fill_token: u64,
     /// The version of the last invalidation when the scan started. An invalidation migrated from another
     /// group exceeds the map's own version until its slots arrive, which may never happen.
     last_invalidated: u64,
@@ -64,9 +66,9 @@ impl Sweep {
             return SweepStep::Idle;
         }
         if let Some(SweepStart { version, epoch, .. }) =
-            state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_RETENTION)
+            state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_PURGE_DELAY)
         {
-            // If the purge keeps the invalidations because slots have migrated, another scan follows.
+            // If the purge keeps the invalidations because of a lease or a migration, another scan follows.
             state.swept = 0;
             return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }
@@ -76,11 +78,19 @@ impl Sweep {
         let begin = SweepStart { version: map.version(), epoch: map.owned().0, at: now };
         let pass = state.pass.get_or_insert_with(|| SweepPass {
             begin,
+            oldest_fill_token: u64::MAX,
             last_invalidated: map.invalidations().last_version(),
             from: Position::default(),
             has_found: false,
         });
-        let (victims, next) = map.view().invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH);
+        let leases_before_ms = if map.invalidations().is_half_full() {
+            map.time_ms().saturating_sub(OLD_FILL_LEASE_MS)
+        } else {
+            0
+        };
+        let InvalidatedKeys { victims, oldest_fill_token, next } =
+            map.view().invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH, leases_before_ms);
+        pass.oldest_fill_token = pass.oldest_fill_token.min(oldest_fill_token.unwrap_or(u64::MAX));
         pass.has_found |= !victims.is_empty();
         match next {
             Some(next) => pass.from = next,
@@ -92,11 +102,12 @@ impl Sweep {
 
 impl SweepState {
     fn end(&mut self) {
-        if let Some(SweepPass { begin, last_invalidated, .. }) =
+        if let Some(SweepPass { begin, oldest_fill_token, last_invalidated, .. }) =
             self.pass.take().filter(|pass| !pass.has_found)
         {
             self.swept = begin.version.max(last_invalidated);
-            self.clean.get_or_insert(begin);
+            self.clean
+                .get_or_insert(SweepStart { version: begin.version.min(oldest_fill_token - 1), ..begin });
         }
     }
 }
@@ -107,8 +118,9 @@ mod tests {
 
     use bytes::Bytes;
     use quorate_base::key::Key;
+    use quorate_base::limits::INVALIDATIONS_MAX;
     use quorate_state::command::{
-        BatchBuilder, CommandBatch, Condition, Content, Expiry, ImportInvalidations, Invalidate,
+        AcquireLock, BatchBuilder, CommandBatch, Condition, Content, Expiry, ImportInvalidations, Invalidate,
         Invalidation, Set,
     };
     use quorate_state::map::SlotSet;
@@ -116,9 +128,13 @@ mod tests {
     use super::*;
 
     fn packed(commands: &[Command]) -> CommandBatch {
+        packed_at(1, commands)
+    }
+
+    fn packed_at(time_ms: u64, commands: &[Command]) -> CommandBatch {
         let mut packer = BatchBuilder::new();
         commands.iter().for_each(|command| packer.push(command));
-        packer.finish(1, 1)
+        packer.finish(time_ms, 1)
     }
 
     #[test]
@@ -143,8 +159,35 @@ mod tests {
             }
         };
         assert_eq!(run(started), (3_000 - 1_111, true));
-        assert_eq!(run(started + INVALIDATION_RETENTION - Duration::from_millis(1)), (3_000 - 1_111, true));
-        assert_eq!(run(started + INVALIDATION_RETENTION), (3_000 - 1_111, false));
+        assert_eq!(run(started + INVALIDATION_PURGE_DELAY - Duration::from_millis(1)), (3_000 - 1_111, true));
+        assert_eq!(run(started + INVALIDATION_PURGE_DELAY), (3_000 - 1_111, false));
+    }
+
+    #[test]
+    fn older_fill_lease_keeps_invalidations_until_they_fill_half_of_the_table() {
+        let (mut map, sweep, mut now) = (TtlMap::owning_all(), Sweep::default(), Instant::now());
+        let invalidate = |tags: std::ops::Range<usize>| {
+            let invalidations = tags.map(|tag| Invalidation::Tag(0, tag.to_string().into())).collect();
+            Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations })
+        };
+        // Returns the numbers of leases and invalidations that remain.
+        let mut collect = |map: &mut TtlMap| {
+            for _ in 0..20 {
+                now += INVALIDATION_PURGE_DELAY;
+                if let SweepStep::Apply(command) = sweep.step(map, now) {
+                    map.apply(&packed(&[command])).unwrap();
+                }
+            }
+            let kept = map.invalidations().in_slots(&SlotSet::all());
+            (map.key_count(), kept.iter().map(|scope| scope.invalidations.len()).sum::<usize>())
+        };
+        let key = Key::new(0, b"k").unwrap().fill_lease();
+        let lease = Command::AcquireLock(AcquireLock { key, owner: String::new(), ttl_ms: 3_600_000 });
+        map.apply(&packed(&[invalidate(0..5), lease, invalidate(5..7)])).unwrap();
+        map.apply(&packed_at(10 * OLD_FILL_LEASE_MS, &[invalidate(7..8)])).unwrap();
+        assert_eq!(collect(&mut map), (1, 3));
+        map.apply(&packed(&[invalidate(0..INVALIDATIONS_MAX / 2)])).unwrap();
+        assert_eq!(collect(&mut map), (0, 0));
     }
 
     #[test]

@@ -64,7 +64,7 @@ fn invalidated_entries_are_collected_then_purged() {
     invalidate(&mut map, tag("fifth"));
     let (mut from, mut found) = (Some(Position::default()), 0);
     while let Some(position) = from {
-        let (victims, next) = map.view().invalidated_keys(position, 40);
+        let InvalidatedKeys { victims, next, .. } = map.view().invalidated_keys(position, 40, 0);
         found += victims.len();
         from = next;
         apply(&mut map, Command::Evict(Evict { victims }));

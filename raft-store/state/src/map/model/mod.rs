@@ -262,7 +262,10 @@ impl Model {
             Command::Stage(_) | Command::ApplyStaged(_) => {
                 unreachable!("the model has no staged values, and is never given this command")
             }
-            Command::AcquireLock(_) | Command::ReleaseLock(_) | Command::Fill(_) => {
+            Command::AcquireLock(_)
+            | Command::ReleaseLock(_)
+            | Command::Fill(_)
+            | Command::RenewFillLease(_) => {
                 unreachable!("the model has no locks or fill leases, and is never given this command")
             }
             Command::Verify(_) => Ok(Reply::Done),

@@ -564,7 +564,10 @@ fn unix_deadline(command: &Command) -> Option<u64> {
 /// Returns whether a command depends on state that a dry run lacks: the group's version counter, its invalidations or its
 /// stored replies.
 fn needs_group_state(command: &Command) -> bool {
-    matches!(command, Command::AcquireLock(_) | Command::Fill(_) | Command::Idempotent(_))
+    matches!(
+        command,
+        Command::AcquireLock(_) | Command::Fill(_) | Command::RenewFillLease(_) | Command::Idempotent(_)
+    )
 }
 
 /// Returns whether a command has one key, and has the same effect on it when it is replayed in its group.
