@@ -75,6 +75,9 @@ pub(crate) struct SetArgs {
     /// Origin URL for read-through of missing keys, such as http://origin/{key}; empty: disabled
     #[arg(long, value_name = "URL")]
     loader: Option<String>,
+    /// Whether the loader's origin serves reads while the cache is unavailable
+    #[arg(long, value_name = "BOOL")]
+    fail_open: Option<bool>,
     /// Keyspace events to publish, as notify-keyspace-events flags such as KEx; empty: none
     #[arg(long, value_name = "FLAGS")]
     key_events: Option<KeyspaceEventFlags>,
@@ -96,7 +99,10 @@ async fn list(mut session: ApiSession) -> Result<(), Failure> {
 async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
     // 0 and an empty URL clear a setting, which is `null` in a merge patch.
     let limit = |number: Option<u64>| number.map(|number| json!((number > 0).then_some(number)));
-    let loader = |url: String| if url.is_empty() { Value::Null } else { json!({ "url": url }) };
+    let mut loader = args.loader.map(|url| if url.is_empty() { Value::Null } else { json!({ "url": url }) });
+    if let Some(fail_open) = args.fail_open {
+        loader.get_or_insert_default()["fail_open"] = fail_open.into();
+    }
     let fields = [
         ("db", args.db.map(Value::from)),
         ("eviction", args.eviction.map(|policy| json!(policy))),
@@ -109,7 +115,7 @@ async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
         ("idle_ttl_ms", limit(args.idle_ttl)),
         ("operations_per_second", limit(args.operations_per_second)),
         ("compress_min_bytes", limit(args.compress_min)),
-        ("loader", args.loader.map(loader)),
+        ("loader", loader),
         ("key_events", args.key_events.map(|flags| json!(flags))),
     ];
     let patch = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
@@ -183,6 +189,7 @@ fn other_settings(settings: &NamespaceSettings) -> impl Iterator<Item = (&'stati
         ("operations-per-second", settings.operations_per_second.map(|rate| rate.to_string())),
         ("compress-min", settings.compress_min_bytes.map(format_bytes)),
         ("loader", settings.loader.as_ref().map(|loader| redact_url(&loader.url).to_string())),
+        ("fail open", settings.loader.as_ref().filter(|loader| loader.fail_open).map(|_| "yes".to_owned())),
         (
             "key-events",
             settings.key_events.as_ref().map(ToString::to_string).filter(|flags| !flags.is_empty()),

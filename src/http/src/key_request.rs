@@ -1,5 +1,7 @@
 //! Single-key requests: the parsing, authorisation and execution steps shared by all key handlers.
 
+use std::time::Duration;
+
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -9,8 +11,10 @@ use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::idempotency::IdempotencyKey;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::errors::invalid_value;
 use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, lock_key};
-use quorate_state::command::{Command, Condition, Delete};
+use quorate_state::command::{Command, Condition, Delete, Tags};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
@@ -90,6 +94,15 @@ impl KeyRequest {
     }
 
     pub(crate) async fn write(self, app: &AppState, edit: WriteOperation, condition: Condition) -> ApiResult {
+        let has_conditions =
+            self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None;
+        match (self.fill.filter(|_| !has_conditions), &edit) {
+            (Some(token), WriteOperation::Touch(ttl_ms)) => {
+                return self.renew_lease(app, token, *ttl_ms).await;
+            }
+            (Some(token), WriteOperation::Delete) => return self.renew_lease(app, token, 0).await,
+            _ => {}
+        }
         let command = edit.command(self.target.key.clone(), condition);
         self.caller.check_command(&command)?;
         let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
@@ -105,7 +118,7 @@ impl KeyRequest {
             }
             (_, Some(_), ..) => {
                 return Err(bad_request(
-                    "X-Quorate-Fill (a cache fill token) is only allowed on a PUT without \
+                    "X-Quorate-Fill (a cache fill token) is only allowed on a PUT, a touch or a DELETE without \
                         If-Match, If-None-Match, X-Quorate-Fence or Idempotency-Key",
                 )
                 .into());
@@ -119,8 +132,32 @@ impl KeyRequest {
         }
     }
 
+    /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.
+    async fn renew_lease(self, app: &AppState, token: FillToken, ttl_ms: u64) -> ApiResult {
+        let (key, ttl) = (&self.target.key, Duration::from_millis(ttl_ms));
+        if ttl > REQUEST_TIMEOUT_MAX {
+            let limit = REQUEST_TIMEOUT_MAX.as_millis();
+            let detail =
+                format!("ttl_ms is {ttl_ms}, but a fill lease lasts at most {limit} ms; renew it more often");
+            return Err(invalid_value(detail).into());
+        }
+        self.caller.check_key(
+            if ttl_ms == 0 { "cache.release" } else { "cache.renew" },
+            KeyAccess::WRITE,
+            key,
+        )?;
+        let result = app.node.fill_leases().renew(key, token, ttl, self.deadline).await?;
+        Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
+    }
+
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
-    pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, condition: Condition) -> ApiResult {
+    pub(crate) async fn write_absent(
+        self,
+        app: &AppState,
+        ttl_ms: u64,
+        tags: Tags,
+        condition: Condition,
+    ) -> ApiResult {
         if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
             return Err(bad_request(
                 "a PUT with `absent: true` (negative caching) cannot be combined with If-Match, \
@@ -130,8 +167,11 @@ impl KeyRequest {
         }
         let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
         self.caller.check_command(&command)?;
-        let result =
-            app.node.fill_leases().write_absent(&self.target.key, ttl_ms, self.fill, self.deadline).await?;
+        let result = app
+            .node
+            .fill_leases()
+            .write_absent(&self.target.key, ttl_ms, tags, self.fill, self.deadline)
+            .await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 }
@@ -158,7 +198,10 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         }
     }
     let (mut found, lease) = match fill_request {
-        None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
+        None => match loaded.bypassed() {
+            Some(found) => (found, FillLease::Busy),
+            None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
+        },
         Some((fill, wait)) => {
             // A fill lease blocks other readers, so it requires write permission.
             request.caller.check_key("cache.get", KeyAccess::BOTH, &request.target.key)?;
@@ -166,7 +209,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         }
     };
     // All uncached values share one version, so an ETag cannot validate the client's copy.
-    let known = known.filter(|_| found.entry.is_some());
+    let known = known.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
     loaded.complete(&mut found);
     match &found.entry {
         None => Ok(ReadOutcome::Response(response::miss_response(&found, lease))),

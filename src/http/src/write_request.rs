@@ -41,6 +41,8 @@ pub(crate) struct OperationFields<'a> {
     tags: Option<Vec<String>>,
     #[serde(deserialize_with = "non_null")]
     absent: Option<bool>,
+    #[serde(deserialize_with = "non_null")]
+    keep_ttl: Option<bool>,
     #[serde(borrow, deserialize_with = "non_null")]
     by: Option<&'a RawValue>,
     #[serde(borrow, deserialize_with = "non_null")]
@@ -84,21 +86,26 @@ impl<'a> OperationFields<'a> {
             Some(content_type) => value.with_content_type(content_type)?,
             None => value,
         };
-        let tags = Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))?;
-        Ok(WriteOperation::Set(
-            HttpValue { bytes, content: content.tagged(tags) },
-            ttl::from_json(self.ttl_ms)?,
-        ))
+        let expiry = match (self.keep_ttl, self.ttl_ms) {
+            (Some(_), Some(_)) => return Err(bad_request("keep_ttl and ttl_ms are mutually exclusive")),
+            (Some(true), None) => Expiry::Keep,
+            (_, ttl_ms) => ttl::from_json(ttl_ms)?,
+        };
+        Ok(WriteOperation::Set(HttpValue { bytes, content: content.tagged(self.tags()?) }, expiry))
     }
 
-    /// Returns the negative-caching TTL in milliseconds if the body of a `PUT` marks the key as absent at the
+    fn tags(&self) -> Result<Tags> {
+        Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))
+    }
+
+    /// Returns the negative-caching TTL in milliseconds and the tags if the body of a `PUT` marks the key as absent at the
     /// origin, or `None` otherwise.
-    pub(crate) fn absent(&self) -> Result<Option<u64>> {
+    pub(crate) fn absent(&self) -> Result<Option<(u64, Tags)>> {
         match self.absent {
             None => Ok(None),
             Some(true) => {
-                self.allow_only(&["absent", "ttl_ms"])?;
-                ttl::required(self.ttl_ms).map(Some)
+                self.allow_only(&["absent", "ttl_ms", "tags"])?;
+                Ok(Some((ttl::required(self.ttl_ms)?, self.tags()?)))
             }
             Some(false) => Err(bad_request("the field `absent` (negative caching) must be true or omitted")),
         }
@@ -180,6 +187,7 @@ impl<'a> OperationFields<'a> {
             ("content_type", self.content_type.is_some()),
             ("ttl_ms", self.ttl_ms.is_some()),
             ("tags", self.tags.is_some()),
+            ("keep_ttl", self.keep_ttl.is_some()),
             ("absent", self.absent.is_some()),
             ("by", self.by.is_some()),
             ("init", self.init.is_some()),

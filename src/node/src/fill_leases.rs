@@ -17,7 +17,9 @@ use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::transport::PeerState;
-use quorate_state::command::{AcquireLock, Command, Condition, Delete, Fill, Rejection, Reply, Set};
+use quorate_state::command::{
+    AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
+};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
@@ -40,7 +42,7 @@ pub struct FillOptions {
     pub refresh: Duration,
 }
 
-/// The version of a fill lease. It must accompany the write of the fetched value.
+/// The version with which a fill lease was created. It must accompany the write of the fetched value.
 pub type FillToken = u64;
 
 /// The state of a key's fill lease after a read.
@@ -126,9 +128,12 @@ impl FillLeases<'_> {
                 () = locks.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
             };
             if is_abandoned {
-                self.release_fill_lease(key, current.version, deadline)
-                    .await
-                    .map_err(Error::without_outcome)?;
+                match self.renew(key, current.fence, Duration::ZERO, deadline).await {
+                    Err(error) if error.kind != ErrorKind::VersionMismatch => {
+                        return Err(error.without_outcome());
+                    }
+                    _ => {}
+                }
             }
         }
     }
@@ -168,16 +173,17 @@ impl FillLeases<'_> {
         self.write(Fill::value(set, token), deadline).await
     }
 
-    /// Deletes a key and caches its absence for `ttl_ms`. With a token, does so only if the key has not
+    /// Deletes a key and caches its absence for `ttl_ms`, or until one of the `tags` is invalidated. With a token, does so only if the key has not
     /// changed since the token was issued.
     pub async fn write_absent(
         &self,
         key: &Key,
         ttl_ms: u64,
+        tags: Tags,
         token: Option<FillToken>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.write(Fill::marker(key.clone(), Fill::ABSENT, ttl_ms, token), deadline).await
+        self.write(Fill::marker(key.clone(), Fill::ABSENT, ttl_ms, tags, token), deadline).await
     }
 
     /// Deletes a key, and records for a short time that its origin forbids caching it.
@@ -187,7 +193,11 @@ impl FillLeases<'_> {
         token: FillToken,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.write(Fill::marker(key.clone(), UNCACHEABLE, UNCACHEABLE_MS, Some(token)), deadline).await
+        self.write(
+            Fill::marker(key.clone(), UNCACHEABLE, UNCACHEABLE_MS, Tags::default(), Some(token)),
+            deadline,
+        )
+        .await
     }
 
     /// Returns whether the origin recently forbade caching a key.
@@ -197,25 +207,38 @@ impl FillLeases<'_> {
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
-    /// Ends a fill lease, unless it has ended already.
-    pub(crate) async fn release_fill_lease(
+    /// Restarts the TTL of a fill lease, or releases it if `ttl` is zero.
+    ///
+    /// # Errors
+    /// `version-mismatch` if the lease has ended.
+    pub async fn renew(
         &self,
         key: &Key,
         token: FillToken,
+        ttl: Duration,
         deadline: Instant,
-    ) -> Result<()> {
-        let release = Delete { key: key.fill_lease(), condition: Condition::Version(token) };
-        self.node.write(Command::Delete(release), deadline).await.map(drop)
+    ) -> Result<WriteOk> {
+        let renew = RenewFillLease { lease: key.fill_lease(), token, ttl_ms: ttl.as_millis() as u64 };
+        let written = self.node.write(Command::RenewFillLease(renew), deadline).await?;
+        match written.reply {
+            Reply::Rejected(Rejection::VersionMismatch { .. }) => Err(lease_ended().group(written.group)),
+            Reply::Rejected(_) => Err(refusal(written.reply).group(written.group)),
+            _ => Ok(written),
+        }
     }
 
     async fn write(&self, fill: Fill, deadline: Instant) -> Result<WriteOk> {
         let written = self.node.write(Command::Fill(fill), deadline).await?;
         if matches!(written.reply, Reply::Deleted { .. } | Reply::Rejected(Rejection::VersionMismatch { .. }))
         {
-            let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
-                          too long";
-            return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(written.group));
+            return Err(lease_ended().group(written.group));
         }
         Ok(written)
     }
+}
+
+fn lease_ended() -> Error {
+    let detail =
+        "the fill lease is no longer valid: the key has changed since the miss, or the fetch took too long";
+    Error::not_applied(ErrorKind::VersionMismatch, detail)
 }

@@ -18,6 +18,8 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const UNCACHEABLE_MS: u64 = 1000;
 /// Timeout for storing a value that read-through has fetched from the origin.
 pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
+/// How long a reader in a namespace that fails open waits for the cache, before it fetches the key from the origin.
+pub const FAIL_OPEN_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
 /// Longest key that read-through fetches, in bytes. Servers reject longer URLs, which would open the circuit breaker.

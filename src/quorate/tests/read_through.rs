@@ -62,6 +62,32 @@ async fn uncacheable_responses_are_served_but_not_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_owner_renews_or_releases_a_fill_lease() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let token = async |redis: &mut Redis| {
+        redis.call("cache.get k fill 60000").await.replace(|c: char| !c.is_ascii_digit(), "")
+    };
+    let revoked = token(&mut redis).await;
+    redis.call("del k").await;
+    let current = token(&mut redis).await;
+    for (token, reply) in [(&revoked, ":0"), (&current, ":1")] {
+        assert_eq!(redis.call(&format!("cache.renew k {token} 60000")).await, reply);
+        assert_eq!(redis.call(&format!("cache.release k {token}")).await, reply);
+    }
+    let current = token(&mut redis).await;
+    let (http, path) = (cluster.client(0), "/v1/kv/default/k");
+    for (token, ttl_ms, status) in [(&revoked, 60_000, 412), (&current, 60_001, 422), (&current, 60_000, 204)]
+    {
+        let body = json!({ "op": "touch", "ttl_ms": ttl_ms }).to_string();
+        assert_eq!(http.send("PATCH", path, &[("X-Quorate-Fill", token)], body).await.status, status);
+    }
+    assert_eq!(redis.call(&format!("cache.set k v fill {current}")).await, "+OK");
+    assert_eq!(http.send("DELETE", path, &[("X-Quorate-Fill", &current)], "").await.status, 412);
+    assert_eq!(redis.call("get k").await, "\"v\"");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_uncacheable_value_is_invalidated_for_a_tracking_client() {
     let (cluster, _) = cluster_with_origin().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

@@ -112,10 +112,22 @@ async fn refresh_ahead_and_negative_caching() {
     assert!(found.entry.is_some() && still.entry.is_some() && other == FillLease::Busy);
     // Its origin has nothing any more.
     let ttl_ms = LONG.as_millis() as u64;
-    cluster.at(2).fill_leases().write_absent(&key, ttl_ms, Some(token), within(LONG)).await.unwrap();
+    cluster
+        .at(2)
+        .fill_leases()
+        .write_absent(&key, ttl_ms, Tags::default(), Some(token), within(LONG))
+        .await
+        .unwrap();
     let (found, lease) = read_or_fill(1, LONG).await;
     assert!(found.entry.is_none() && lease == FillLease::NotNeeded, "{lease:?}");
-    assert!(cluster.at(1).fill_leases().write_absent(&key, ttl_ms, Some(token), within(LONG)).await.is_err());
+    assert!(
+        cluster
+            .at(1)
+            .fill_leases()
+            .write_absent(&key, ttl_ms, Tags::default(), Some(token), within(LONG))
+            .await
+            .is_err()
+    );
     cluster
         .at(1)
         .write(Command::Delete(Delete { key, condition: Condition::None }), within(LONG))

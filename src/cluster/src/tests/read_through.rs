@@ -129,6 +129,30 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn only_a_namespace_that_fails_open_reads_the_origin_without_a_majority() {
+    for fail_open in [false, true] {
+        let (origin, settings) = Origin::start().await;
+        let (mut cluster, namespace) = loading(LoaderSettings { fail_open, ..settings }).await;
+        cluster.stop(2).await;
+        cluster.stop(3).await;
+        let load = async |name: &str| {
+            let key = Key::new(namespace, name.as_bytes()).unwrap();
+            cluster.at(1).read_through().load(&[key], within(Duration::from_secs(2))).await.remove(0)
+        };
+        if !fail_open {
+            assert!(load("a").await.is_err());
+            assert_eq!(origin.fetches.load(SeqCst), 0);
+            continue;
+        }
+        assert_eq!(load("a").await.unwrap().bypassed().unwrap().entry.unwrap().value, "0");
+        assert_eq!(load("none").await, Ok(LoadedKey::Bypassed(None)));
+        join_all((0..ORIGIN_FAILURES_MAX).map(|_| load("broken"))).await.iter().for_each(|loaded| {
+            assert_eq!(loaded.as_ref().unwrap_err().kind, ErrorKind::OriginFailed);
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn failing_origin_opens_the_circuit_breaker() {
     let (origin, settings) = Origin::start().await;
     let (cluster, namespace) = loading(LoaderSettings { timeout_ms: Some(3000), ..settings }).await;

@@ -7,24 +7,27 @@ use bytes::Bytes;
 use quorate_base::limits::{IDEMPOTENCY_KEY_BYTES_MAX, TTL_MS_MAX};
 use quorate_common::Few;
 use quorate_common::idempotency::IdempotencyKey;
-use quorate_state::command::{Command, Condition, Content, Expiry, Fill, Rejection, Reply, Set, Tags};
+use quorate_state::command::{
+    Command, Condition, Content, Expiry, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
+};
 use quorate_state::map::Entry;
 
 use super::args::{
-    PlanResult, at_least, fallback_reply, integer_in, is_collection, is_keyword, key, read_value, rejected,
-    syntax_error, unexpected_reply, value, write_one,
+    PlanResult, at_least, exactly, fallback_reply, integer_in, is_collection, is_keyword, key, read_value,
+    rejected, syntax_error, unexpected_reply, value, write_one,
 };
-use super::spec::{DataCommand, GROW, KeyPositions, Property, READ_FAST, Spec};
+use super::spec::{DataCommand, GROW, KeyPositions, Property, READ_FAST, Spec, WRITE_FAST};
 use crate::limits::WAIT_MS_MAX;
 use crate::plan::{Applied, Context, FillPlan, Plan, WaitPlan, WriteReplyBuilder};
 use crate::protocol::Value;
 
 const NULL_IF_CHANGED: &str =
     "Not in Redis. Returns null if the key has changed since the fill token was issued.";
+const ZERO_IF_ENDED: &str = "Not in Redis. Returns 1, or 0 if the lease has already ended.";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("cache", "cache.absent", -4, GROW, KeyPositions::ONE)
-        .docs("", "O(1)", "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL token]`.")
+        .docs("", "O(1)", "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL token] [TAGS count tag …]`.")
         .differs(NULL_IF_CHANGED)
         .planned_by(absent),
     Spec::new("cache", "cache.get", -2, READ_FAST, KeyPositions::ONE)
@@ -41,6 +44,14 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("", "O(1)", "Execute a command at most once per idempotency key: `name command …`.")
         .differs("Not in Redis. Accepts simple write commands, not scripts.")
         .planned_by(once),
+    Spec::new("cache", "cache.release", 3, WRITE_FAST, KeyPositions::ONE)
+        .docs("", "O(1)", "Release your own fill lease: `key token`.")
+        .differs(ZERO_IF_ENDED)
+        .planned_by(release),
+    Spec::new("cache", "cache.renew", 4, WRITE_FAST, KeyPositions::ONE)
+        .docs("", "O(1)", "Restart the TTL of your own fill lease: `key token ms`.")
+        .differs(ZERO_IF_ENDED)
+        .planned_by(renew),
     Spec::new("cache", "cache.set", -3, GROW, KeyPositions::ONE)
         .docs("", "O(1)", "Store a value fetched from the origin: `key value [PX ms] [FILL token] [TAGS count tag …]`.")
         .differs(NULL_IF_CHANGED)
@@ -131,9 +142,38 @@ fn set(context: &Context, args: &[Bytes]) -> PlanResult {
 
 fn absent(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], options) = at_least(args)?;
-    let Options { px_ms, fill, .. } = Options::parse(options, &["px", "fill"])?;
-    let marker = Fill::marker(key(context, name)?, Fill::ABSENT, px_ms.ok_or_else(syntax_error)?, fill);
+    let Options { px_ms, fill, tags, .. } = Options::parse(options, &["px", "fill", "tags"])?;
+    let marker = Fill::marker(
+        key(context, name)?,
+        Fill::ABSENT,
+        px_ms.ok_or_else(syntax_error)?,
+        tags.unwrap_or_default(),
+        fill,
+    );
     Ok(write_one(Command::Fill(marker), ok_unless_changed))
+}
+
+fn renew(context: &Context, args: &[Bytes]) -> PlanResult {
+    let [name, token, ttl] = exactly(args)?;
+    renew_for(context, name, token, integer_in(ttl, 1..=WAIT_MS_MAX)?)
+}
+
+fn release(context: &Context, args: &[Bytes]) -> PlanResult {
+    let [name, token] = exactly(args)?;
+    renew_for(context, name, token, 0)
+}
+
+fn renew_for(context: &Context, name: &Bytes, token: &Bytes, ttl_ms: u64) -> PlanResult {
+    let renew = RenewFillLease {
+        lease: key(context, name)?.fill_lease(),
+        token: integer_in(token, 0..=u64::MAX)?,
+        ttl_ms,
+    };
+    Ok(write_one(Command::RenewFillLease(renew), |reply| match reply {
+        Reply::Written(_) | Reply::Deleted { .. } => Value::flag(true),
+        Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::flag(false),
+        other => fallback_reply(other),
+    }))
 }
 
 fn ok_unless_changed(reply: Reply) -> Value {

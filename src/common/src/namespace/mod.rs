@@ -242,6 +242,9 @@ pub struct LoaderSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub refresh_ms: Option<u64>,
+    /// If the cache is unavailable or full, reads are served by the origin and nothing is stored. By default they fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fail_open: bool,
 }
 
 impl LoaderSettings {
@@ -249,7 +252,7 @@ impl LoaderSettings {
 
     /// Returns default settings for the given URL.
     pub fn with_url(url: impl Into<String>) -> Self {
-        Self { url: url.into(), timeout_ms: None, absent_ttl_ms: None, refresh_ms: None }
+        Self { url: url.into(), timeout_ms: None, absent_ttl_ms: None, refresh_ms: None, fail_open: false }
     }
 
     /// Returns the origin URL of `key`, which must already be percent-encoded.

@@ -42,10 +42,10 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
         request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
             .await?;
     let fields = OperationFields::parse(&text)?;
-    if let Some(ttl_ms) = fields.absent()? {
-        return key_request.write_absent(&app, ttl_ms, condition).await;
+    if let Some((ttl_ms, tags)) = fields.absent()? {
+        return key_request.write_absent(&app, ttl_ms, tags, condition).await;
     }
-    fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms", "tags"])?;
+    fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms", "keep_ttl", "tags"])?;
     let operation = fields.set(app.value_bytes_max())?;
     key_request.write(&app, operation, condition).await
 }

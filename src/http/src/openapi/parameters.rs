@@ -156,8 +156,8 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header(
 );
 pub(super) const FILL_TOKEN: Parameter = header(
     "X-Quorate-Fill",
-    "The fill token from a miss. The write succeeds only if the key has not changed since. Cannot be \
-     combined with other conditions",
+    "The fill token from a miss. A `PUT` succeeds only if the key has not changed since. A `touch` renews the \
+     fill lease and a `DELETE` releases it, and neither changes the key. Cannot be combined with other conditions",
     || json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
 );
 pub(super) const VERBOSE: Parameter = query("verbose", "Show every check", flag);

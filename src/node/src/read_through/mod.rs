@@ -5,6 +5,9 @@
 //! is refreshed in the background; if that fails, it is served until it expires. A circuit breaker
 //! ([`Breaker`]) protects a failing origin. Limits are per namespace, so a slow origin does not affect the
 //! others.
+//!
+//! With [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache. It fetches the key within the same limits,
+//! and stores nothing.
 
 mod circuit_breaker;
 mod origin;
@@ -13,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::time::Duration;
 
 use bytes::Bytes;
 use circuit_breaker::Breaker;
@@ -24,12 +28,12 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::metrics::Scrape;
 use quorate_common::namespace::LoaderSettings;
-use quorate_state::command::{Condition, Content, Set};
+use quorate_state::command::{Condition, Content, Set, Tags};
 use quorate_state::map::{Entry, ValuePart};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{CONCURRENT_LOADS_MAX, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
+use crate::limits::{CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk};
 
@@ -42,12 +46,16 @@ pub enum LoadedKey {
     Stored,
     /// The origin forbids caching this value, so only this request gets it.
     Uncached(Bytes, Content),
+    /// The cache is unavailable, so this is the origin's response. The key must not be read from the cache.
+    Bypassed(Option<(Bytes, Content)>),
 }
 
 impl LoadedKey {
     /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients do not cache it either.
     pub fn complete(&self, found: &mut ReadOk) {
-        if let (Self::Uncached(value, content), None) = (self, &found.entry) {
+        if let (Self::Uncached(value, content) | Self::Bypassed(Some((value, content))), None) =
+            (self, &found.entry)
+        {
             let (value, content, len, now_ms) =
                 (value.clone(), content.clone(), value.len() as u64, found.time_ms);
             let deadline = Some(now_ms);
@@ -61,6 +69,14 @@ impl LoadedKey {
                 modified_ms: now_ms,
             });
         }
+    }
+
+    /// Returns the result that replaces the read of the key, if the cache was bypassed.
+    pub fn bypassed(&self) -> Option<ReadOk> {
+        let Self::Bypassed(_) = self else { return None };
+        let mut found = ReadOk::of_txn(0, None, 0, Consistency::Linearizable);
+        self.complete(&mut found);
+        Some(found)
     }
 
     fn uncached(value: Option<(Bytes, Content)>) -> Self {
@@ -85,6 +101,24 @@ struct Loader {
     settings: LoaderSettings,
     breaker: Mutex<Breaker>,
     permits: Semaphore,
+}
+
+impl Loader {
+    fn check_breaker(&self) -> Result<()> {
+        let Some(open_for) = self.breaker.lock().open_for(Instant::now()) else { return Ok(()) };
+        let refused = failed("the origin failed repeatedly and its circuit breaker is open");
+        Err(refused.retry_after_ms(open_for.as_millis() as u64 + 1))
+    }
+
+    /// Returns whether a reader that got this error from the cache is served by the origin instead.
+    fn bypasses(&self, error: &Error) -> bool {
+        use ErrorKind::{DiskFull, Moving, NoLeader, NotReady, QueueFull, QuotaExceeded, Timeout};
+        self.settings.fail_open
+            && matches!(
+                error.kind,
+                NoLeader | NotReady | Moving | Timeout | QueueFull | QuotaExceeded | DiskFull
+            )
+    }
 }
 
 impl Loaders {
@@ -156,7 +190,7 @@ impl ReadThrough<'_> {
         deadline: Instant,
     ) -> Result<LoadedKey> {
         let loaded = self.load_one(key, deadline).await?;
-        if let LoadedKey::Uncached(value, _) = &loaded
+        if let LoadedKey::Uncached(value, _) | LoadedKey::Bypassed(Some((value, _))) = &loaded
             && uncached_bytes.fetch_add(value.len(), Relaxed) >= READ_BATCH_BYTES_MAX
         {
             let detail = format!(
@@ -170,23 +204,32 @@ impl ReadThrough<'_> {
     async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
         let loader = self.loaders.with(key.namespace(), settings);
+        match self.load_into_cache(loader.clone(), key, deadline).await {
+            Err(error) if loader.bypasses(&error) => {
+                loader.check_breaker()?;
+                Ok(LoadedKey::Bypassed(self.fetch(&loader, key).await?.value))
+            }
+            loaded => loaded,
+        }
+    }
+
+    async fn load_into_cache(&self, loader: Arc<Loader>, key: &Key, deadline: Instant) -> Result<LoadedKey> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
-        let open_for = loader.breaker.lock().open_for(Instant::now());
-        if let Some(open_for) = open_for {
-            let is_there = self.node.read(read, deadline).await?.entry.is_some();
-            let refused = failed("the origin failed repeatedly and its circuit breaker is open")
-                .retry_after_ms(open_for.as_millis() as u64 + 1);
+        let read_by =
+            if loader.settings.fail_open { deadline.min(Instant::now() + FAIL_OPEN_AFTER) } else { deadline };
+        let mut first_read = Some(self.node.read(read, read_by).await?);
+        if let Err(refused) = loader.check_breaker() {
+            let is_there = first_read.is_some_and(|found| found.entry.is_some());
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
         let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         let owner = self.node.id().to_string();
         loop {
-            let found = self.node.read(read.clone(), deadline).await?;
             let (found, lease) = self
                 .node
                 .fill_leases()
-                .fill_unless_fresh(&owner, key, Some(found), options, deadline)
+                .fill_unless_fresh(&owner, key, first_read.take(), options, deadline)
                 .await?;
             match lease {
                 FillLease::Granted(token) => {
@@ -237,35 +280,35 @@ impl ReadThrough<'_> {
 
     /// Fetches a key under a fill lease, and caches the response if the origin allows it.
     async fn fill(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<LoadedKey> {
+        let leases = self.node.fill_leases();
         let fetched = self.fetch(loader, key).await;
         let deadline = Instant::now() + LOAD_WRITE_WITHIN;
-        let (written, loaded) = match fetched {
-            Ok(OriginResponse { value, expiry: None }) => (
-                self.node.fill_leases().write_uncacheable(key, token, deadline).await,
-                LoadedKey::uncached(value),
-            ),
-            Ok(OriginResponse { value: Some((value, content)), expiry: Some(expiry) }) => {
-                let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
-                (self.node.fill_leases().write_filled(set, token, deadline).await, LoadedKey::Stored)
-            }
-            Ok(OriginResponse { value: None, .. }) => {
-                let absent_ms = loader.settings.absent_ms();
-                (
-                    self.node.fill_leases().write_absent(key, absent_ms, Some(token), deadline).await,
-                    LoadedKey::Stored,
-                )
-            }
+        let OriginResponse { value, expiry } = match fetched {
+            Ok(response) => response,
             Err(error) => {
                 // Let the waiters proceed. If the release fails, they wait until the lease expires.
-                let _ = self.node.fill_leases().release_fill_lease(key, token, deadline).await;
+                let _ = leases.renew(key, token, Duration::ZERO, deadline).await;
                 return Err(error);
             }
         };
+        let written = match (value.clone(), expiry) {
+            (_, None) => leases.write_uncacheable(key, token, deadline).await,
+            (Some((value, content)), Some(expiry)) => {
+                let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
+                leases.write_filled(set, token, deadline).await
+            }
+            (None, Some(_)) => {
+                leases
+                    .write_absent(key, loader.settings.absent_ms(), Tags::default(), Some(token), deadline)
+                    .await
+            }
+        };
         match written {
-            Ok(_) => Ok(loaded),
-            // The key was changed meanwhile, and the next read sees the newer state.
-            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(loaded),
-            Err(error) => Err(error.without_outcome()),
+            Err(error) if loader.bypasses(&error) => Ok(LoadedKey::Bypassed(value)),
+            // After a version mismatch, the next read sees the newer state of the key.
+            Err(error) if error.kind != ErrorKind::VersionMismatch => Err(error.without_outcome()),
+            _ if expiry.is_none() => Ok(LoadedKey::uncached(value)),
+            _ => Ok(LoadedKey::Stored),
         }
     }
 }

@@ -124,6 +124,8 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Write, "cache.set k:1 x"),
     (Permission::Write, "cache.set k:1 x FILL 1"),
     (Permission::Write, "cache.absent k:1 PX 1"),
+    (Permission::Write, "cache.renew k:1 1 1"),
+    (Permission::Write, "cache.release k:1 1"),
     (Permission::Write, "cache.invalidate PREFIX k:"),
     (Permission::Write, "cache.once x append k:1 x"),
     (Permission::Write, "append k:1 x"),

@@ -26,7 +26,7 @@ const WORST_CALLS: &str = "
     sort list alpha [get #] store new; sort_ro list alpha [get #]; touch [string]; ttl string; type string; unlink [string]
     dbsize; flushall; flushdb; memory usage string; pfadd new x; pfcount [new]; pfmerge new [new]
     cache.get string; cache.set new x; cache.absent string px 9000; cache.once r getset string x
-    lock.acquire job owner 9000; lock.release job owner
+    lock.acquire job owner 9000; lock.release job owner; cache.renew string 1 9000; cache.release string 1
     geoadd zset 0 0 x; geodist zset x x; geohash zset [x]; geopos zset [x]; georadius zset 0 0 99999 km withcoord
     georadius_ro zset 0 0 99999 km; georadiusbymember zset x 99999 km; georadiusbymember_ro zset x 99999 km
     geosearch zset fromlonlat 0 0 byradius 99999 km; geosearchstore new zset fromlonlat 0 0 byradius 99999 km

@@ -262,6 +262,8 @@ impl Executor<'_> {
                 self.resume_after(if stop == Stop::OutOfSpace { 0 } else { resumed });
             }
             written = results;
+        } else if self.has_bypassed() {
+            found = Box::pin(self.read_with_bypassed(&run.reads)).await;
         } else if is_snapshot {
             found = self.node.read_consistent(&run.reads, self.deadline).await;
         } else if !run.reads.is_empty() {

@@ -1,6 +1,7 @@
 //! Read-through for `GET` and `MGET`: fetches missing keys from the origin in namespaces that have a loader.
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_commands::commands::spec::Property;
 use quorate_commands::protocol::Value;
@@ -36,7 +37,7 @@ impl Executor<'_> {
         }
         let loaded = self.node.read_through().load(&keys, self.deadline).await;
         for (key, loaded) in keys.into_iter().zip(&loaded) {
-            if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
+            if let Ok(uncached @ (LoadedKey::Uncached(..) | LoadedKey::Bypassed(_))) = loaded {
                 self.uncached.get_or_insert_default().insert(key, uncached.clone());
             }
         }
@@ -46,6 +47,26 @@ impl Executor<'_> {
             Some(before) => Ok(before),
             None => Ok(ends.len()),
         }
+    }
+
+    /// Returns whether the origin has served a key of this run in place of the unavailable cache.
+    pub(super) fn has_bypassed(&self) -> bool {
+        self.uncached
+            .as_ref()
+            .is_some_and(|all| all.values().any(|loaded| matches!(loaded, LoadedKey::Bypassed(_))))
+    }
+
+    /// Reads only those keys from the cache that the origin has not served.
+    pub(super) async fn read_with_bypassed(
+        &self,
+        reads: &[Read],
+    ) -> Vec<quorate_common::error::Result<ReadOk>> {
+        let read =
+            async |read: &Read| match self.uncached.as_ref().and_then(|all| all.get(&read.key)?.bypassed()) {
+                Some(found) => Ok(found),
+                None => self.node.read(read.clone(), self.deadline).await,
+            };
+        join_all(reads.iter().map(read)).await
     }
 
     /// Fills in the values that the origin forbids caching, as the results of the reads that missed.

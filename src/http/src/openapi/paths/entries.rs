@@ -104,6 +104,8 @@ fn linked(set: OperationSpec) -> OperationSpec {
 
 fn patch() -> OperationSpec {
     write("patchEntry", "Change an entry: incr, append, touch, persist")
+        .params(&[&FILL_TOKEN])
+        .response(204, "The fill lease was renewed", GROUP_HEADERS, Value::Null)
         .json_body(reference("PatchBody"), json!({ "op": "incr", "by": 5, "init": 0 }))
         .json_response(200, "The entry was modified", WRITTEN, reference("Written"))
         .errors(BODY_ERRORS)
@@ -111,12 +113,10 @@ fn patch() -> OperationSpec {
 }
 
 fn delete(id: &'static str) -> OperationSpec {
-    write(id, "Delete an entry; succeeds even if it does not exist").json_response(
-        200,
-        "The entry no longer exists",
-        GROUP_HEADERS,
-        reference("Deleted"),
-    )
+    write(id, "Delete an entry; succeeds even if it does not exist")
+        .params(&[&FILL_TOKEN])
+        .response(204, "The fill lease was released", GROUP_HEADERS, Value::Null)
+        .json_response(200, "The entry no longer exists", GROUP_HEADERS, reference("Deleted"))
 }
 
 fn put_raw() -> OperationSpec {

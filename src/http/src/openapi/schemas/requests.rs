@@ -9,7 +9,9 @@ use super::{
 
 /// Returns the JSON schemas of request bodies, with their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {
-    let mut set = closed(&[], fields(&[content(), ttl_field(), tags()]), &[ONE_VALUE]);
+    let keep_ttl = json!({ "keep_ttl": { "type": "boolean", "description": "Keep the key's current TTL. Cannot be combined with ttl_ms" } });
+    let mut set = closed(&[], fields(&[content(), ttl_field(), keep_ttl, tags()]), &[ONE_VALUE]);
+    set["not"] = json!({ "required": ["ttl_ms", "keep_ttl"] });
     set["dependentSchemas"] = typed_value();
     [
         ("SetBody", json!({ "oneOf": [set, absent()] })),
@@ -81,7 +83,11 @@ fn tags() -> Value {
 fn absent() -> Value {
     let mut lasts = ttl();
     lasts["type"] = "integer".into();
-    closed(&["absent", "ttl_ms"], json!({ "absent": { "const": true }, "ttl_ms": lasts }), &[])
+    closed(
+        &["absent", "ttl_ms"],
+        fields(&[json!({ "absent": { "const": true }, "ttl_ms": lasts }), tags()]),
+        &[],
+    )
 }
 
 /// The `PATCH` operations.
