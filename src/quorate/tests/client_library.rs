@@ -1,5 +1,6 @@
 //! Tests of the Rust client library against a cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{
-    ChangeEvent, Client, EntryValue, HttpPeers, NearCache, NearCacheOptions, OriginError, OriginResult, Put,
+    Cache, ChangeEvent, Client, HttpPeers, LoadError, LockError, NearCache, NearCacheOptions, Put,
     RemovalCause, WatchOptions,
 };
 
@@ -40,41 +41,68 @@ async fn client_reads_and_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_through_loads_a_missing_key_once() {
+async fn cache_loads_a_missing_key_once() {
     let cluster = Cluster::of(3).await;
-    let loads = AtomicUsize::new(0);
-    let read = |client: Client| {
-        let loads = &loads;
-        async move {
-            let load = async || {
-                loads.fetch_add(1, SeqCst);
-                Ok::<_, String>(Put::new("Ann").expires_in(Duration::from_secs(60)))
-            };
-            client.get_or_load("user:42", load).await.unwrap()
-        }
+    let (minute, loads) = (Duration::from_secs(60), AtomicUsize::new(0));
+    let caches = [(); 5].map(|()| Cache::new(client(&cluster)).ttl(minute).tags(["users"]));
+    let load = async |value: Result<Option<u32>, &'static str>| {
+        loads.fetch_add(1, SeqCst);
+        value
     };
-    let readers = (0..50).map(|_| read(client(&cluster)));
-    let is_ann = |value: &Option<EntryValue>| value.as_ref().is_some_and(|value| value.text() == Some("Ann"));
-    assert!(join_all(readers).await.iter().all(is_ann));
-    assert_eq!(loads.load(SeqCst), 1);
+    let readers = (0..50).map(|reader| caches[reader % 5].get_or_load("user:42", || load(Ok(Some(1)))));
+    assert!(join_all(readers).await.into_iter().all(|value| value.unwrap() == Some(1)));
+    assert_eq!(loads.swap(0, SeqCst), 1);
     // The value is refreshed before it expires, and kept if the refresh fails.
-    let (client_of, minute) = (client(&cluster), Duration::from_secs(60));
-    let newer = client_of.get_or_refresh("user:42", minute, async || Ok::<_, String>(Put::new("Bob"))).await;
-    assert_eq!(newer.unwrap().unwrap().text(), Some("Bob"));
-    client_of.put("user:42", Put::new("Ann").expires_in(minute)).await.unwrap();
-    let kept = client_of.get_or_refresh("user:42", minute, async || Err::<Put, _>("no database")).await;
-    assert!(is_ann(&kept.unwrap()));
-    // Negative caching: a key that is missing at the origin is not loaded again until it is written.
-    for _ in 0..2 {
-        let load = async || {
-            loads.fetch_add(1, SeqCst);
-            Ok::<_, String>(OriginResult::Absent(minute))
-        };
-        assert!(client_of.get_or_load("user:44", load).await.unwrap().is_none());
+    let (cache, refreshing) = (&caches[0], caches[0].refresh(minute));
+    assert_eq!(refreshing.get_or_load("user:42", || load(Ok(Some(2)))).await.unwrap(), Some(2));
+    assert_eq!(refreshing.get_or_load("user:42", || load(Err("no database"))).await.unwrap(), Some(2));
+    // A key that is missing at the origin is not loaded again until its tag is invalidated.
+    assert_eq!(cache.get_or_load("user:44", || load(Ok(None))).await.unwrap(), None);
+    assert_eq!(cache.get_or_load("user:44", || load(Ok(Some(3)))).await.unwrap(), None);
+    client(&cluster).invalidate_tags(["users"]).await.unwrap();
+    assert_eq!(cache.get_or_load("user:44", || load(Ok(Some(3)))).await.unwrap(), Some(3));
+    let load_many = async |keys: Vec<String>| {
+        assert_eq!(keys.len(), 2);
+        Ok::<_, String>(BTreeMap::from([("user:42".to_owned(), 4)]))
+    };
+    let found =
+        cache.get_or_load_many(["user:42", "user:44", "user:45", "user:42"], load_many).await.unwrap();
+    assert_eq!(found.into_values().collect::<Vec<u32>>(), [4, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_and_cancelled_loads_release_their_leases() {
+    let cluster = Cluster::of(1).await;
+    // The wait is shorter than the lease, so a lease that is not released fails the next call.
+    let cache = Cache::new(client(&cluster)).lease(Duration::from_secs(60)).wait(Duration::from_secs(30));
+    let failed = cache.get_or_load("k", async || Err::<Option<u32>, _>("no database")).await;
+    assert!(matches!(failed, Err(LoadError::Load("no database"))), "{failed:?}");
+    let (started, has_started) = tokio::sync::oneshot::channel();
+    let hang = async || {
+        started.send(()).unwrap();
+        std::future::pending::<Result<Option<u32>, String>>().await
+    };
+    tokio::select! {
+        loaded = cache.get_or_load("k", hang) => panic!("{loaded:?}"),
+        _ = has_started => {}
     }
-    assert_eq!(loads.into_inner(), 2);
-    let failed = client(&cluster).get_or_load("user:43", async || Err::<Put, _>("no database")).await;
-    assert!(matches!(failed, Err(OriginError::Load("no database"))), "{failed:?}");
+    assert_eq!(cache.get_or_load("k", async || Ok::<_, String>(Some(1))).await.unwrap(), Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
+    let cluster = Cluster::of(1).await;
+    let (client, minute) = (client(&cluster), Duration::from_secs(60));
+    drop(client.lock("job", 10 * minute, Duration::ZERO).await.unwrap());
+    let guard = client.lock("job", minute, minute).await.unwrap();
+    assert!(matches!(client.lock("job", minute, Duration::ZERO).await, Err(LockError::Timeout { .. })));
+    guard.put("report", Put::new("1").expires_in(minute)).await.unwrap();
+    guard.put("report", "2").await.unwrap();
+    assert!(client.get("report").await.unwrap().unwrap().expires_in.is_some());
+    assert!(matches!(guard.put("report", Put::new("3").if_absent()).await, Err(LockError::Client(_))));
+    client.delete("lock:job").await.unwrap();
+    assert!(matches!(guard.put("report", "4").await, Err(LockError::Lost(_))));
+    assert!(matches!(guard.release().await, Err(LockError::Lost(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

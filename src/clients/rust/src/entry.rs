@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{ClientError, OwnedLock};
+use crate::{ClientError, OwnedLock, millis};
 
 /// The value of a key.
 #[derive(Debug, Clone)]
@@ -40,6 +40,10 @@ impl EntryValue {
             Self::Json(json) => json.get().as_bytes(),
             Self::Bytes(bytes) => bytes,
         }
+    }
+
+    pub(crate) fn into_bytes(self) -> Bytes {
+        if let Self::Bytes(bytes) = self { bytes } else { Bytes::copy_from_slice(self.bytes()) }
     }
 
     /// Deserialises the value as JSON.
@@ -165,7 +169,6 @@ pub struct Put {
     pub(crate) if_version: Option<u64>,
     pub(crate) if_absent: bool,
     pub(crate) fence: Option<String>,
-    pub(crate) fill: Option<String>,
 }
 
 impl Put {
@@ -179,13 +182,7 @@ impl Put {
             if_version: None,
             if_absent: false,
             fence: None,
-            fill: None,
         }
-    }
-
-    /// Attaches a fill token. The key is set only if it has not changed since the token was issued.
-    pub(crate) fn with_fill_token(self, token: String) -> Self {
-        Self { fill: Some(token), ..self }
     }
 
     /// Creates a write of this value, serialised as JSON.
@@ -221,7 +218,8 @@ impl Put {
         Self { if_absent: true, ..self }
     }
 
-    /// Sets the key only if this lock is still held, by sending its fencing token.
+    /// Sets the key only if this lock is still held, by sending its fencing token. Without [`Self::expires_in`], the key
+    /// keeps its TTL.
     pub fn fenced_by(self, lock: &OwnedLock) -> Self {
         Self { fence: Some(lock.header()), ..self }
     }
@@ -237,6 +235,8 @@ impl Put {
             content_type: Option<&'a str>,
             #[serde(skip_serializing_if = "Option::is_none")]
             ttl_ms: Option<u64>,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            keep_ttl: bool,
             #[serde(skip_serializing_if = "<[String]>::is_empty")]
             tags: &'a [String],
         }
@@ -250,10 +250,10 @@ impl Put {
             EntryValue::Json(json) => (Some(&**json), None),
             EntryValue::Bytes(bytes) => (None, Some(BASE64.encode(bytes))),
         };
-        // Round up, so that a TTL below one millisecond does not become zero.
-        let ttl_ms = self.expires_in.map(|time| time.as_micros().div_ceil(1000) as u64);
+        let ttl_ms = self.expires_in.map(millis);
+        let keep_ttl = self.fence.is_some() && ttl_ms.is_none();
         let content_type = self.content_type.as_deref();
-        serde_json::to_string(&Body { value, value_b64, content_type, ttl_ms, tags: &self.tags })
+        serde_json::to_string(&Body { value, value_b64, content_type, ttl_ms, keep_ttl, tags: &self.tags })
             .map_err(invalid)
     }
 }

@@ -1,7 +1,10 @@
 //! Client errors, and whether a failed write may have been applied.
 
+use hyper::HeaderMap;
 use quorate_util::outcome::Outcome;
 use serde::Deserialize;
+
+use crate::{CACHE_STATUS, FILL};
 
 /// The maximum number of characters kept from a non-JSON error body.
 const TEXT_MAX: usize = 200;
@@ -54,7 +57,7 @@ pub struct ProblemDetails {
     pub current_version: Option<u64>,
     /// The fill token, if this client was granted the fill lease for a missing key.
     #[serde(skip)]
-    pub fill: Option<String>,
+    pub fill: Option<u64>,
     /// Whether the key is negatively cached, that is, known to be missing at the origin.
     #[serde(skip)]
     pub is_known_absent: bool,
@@ -71,10 +74,21 @@ impl ProblemDetails {
         Self { status, ..serde_json::from_slice(body).unwrap_or_else(of_text) }
     }
 
+    pub(crate) fn with_headers(self, headers: &HeaderMap) -> Self {
+        let status = headers.get(CACHE_STATUS).and_then(|status| status.to_str().ok());
+        let is_known_absent = status.is_some_and(|status| status.contains("absent"));
+        Self { fill: fill_token(headers), is_known_absent, ..self }
+    }
+
     /// Returns the name of the problem, such as `no-leader`.
     pub fn kind(&self) -> &str {
         self.r#type.rsplit('/').next().unwrap_or_default()
     }
+}
+
+/// Returns the token of the fill lease that a response grants.
+pub(crate) fn fill_token(headers: &HeaderMap) -> Option<u64> {
+    headers.get(FILL)?.to_str().ok()?.parse().ok()
 }
 
 impl ClientError {
@@ -94,6 +108,11 @@ impl ClientError {
 
     pub(crate) fn is_miss(&self) -> bool {
         matches!(self, Self::Rejected(problem) if problem.kind() == "miss")
+    }
+
+    /// Returns whether the cache cannot serve requests at present: it is unreachable, overloaded or full.
+    pub fn is_unavailable(&self) -> bool {
+        self.is_temporary() || matches!(self, Self::Rejected(problem) if problem.status == 507)
     }
 
     /// Returns whether the same request may succeed later.

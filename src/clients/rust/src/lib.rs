@@ -24,21 +24,22 @@
 //! | Routing and retries | [`Router`], [`ApiRequest`] |
 //! | Custom transports | [`PeerClient`] |
 //! | Watching keys | [`ChangeStream`] |
-//! | Read-through | [`Client::get_or_load`] |
-//! | Distributed locks | [`Client::acquire_lock`] |
+//! | Loading missing keys without a stampede | [`Cache`] |
+//! | Distributed locks | [`Client::lock`] |
 //! | Client-side caching with bounded staleness | [`NearCache`] |
 //! | Mirroring to another cluster | [`Mirror`] |
 
 #![forbid(unsafe_code)]
 
+mod cache;
 mod endpoint;
 mod entry;
 mod error;
 mod http_transport;
+mod lock_guard;
 mod locks;
 mod mirror;
 mod near_cache;
-mod read_through;
 mod retry;
 mod router;
 mod watch;
@@ -52,21 +53,28 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 pub use quorate_util::outcome::Outcome;
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::Instant;
 
+pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
+pub use self::lock_guard::{LockError, LockGuard};
 pub use self::locks::OwnedLock;
 pub use self::mirror::{
     ClusterDestination, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, MirrorError,
     MirrorErrorScope, MirrorStats, StateParts,
 };
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
-pub use self::read_through::{OriginError, OriginResult};
 pub use self::retry::{ApiRequest, ApiResponse};
 pub use self::router::{Router, SlotRouter};
 pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOptions};
+
+/// Compiles the example in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 /// The characters to percent-encode: all except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -79,6 +87,10 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// A node's wait for a key or lock is the request timeout divided by this number, which leaves the client
 /// time to try another node.
 const WAIT_DIVISOR: u32 = 8;
+/// How often a fill lease or a lock is renewed within its TTL, so that it survives a failed renewal.
+const RENEWALS_PER_TTL: u32 = 3;
+/// The longest wait. A longer one could overflow an `Instant`.
+const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection options of a client.
@@ -186,9 +198,6 @@ impl Client {
         if let Some(fence) = put.fence {
             request = request.header(FENCE, fence);
         }
-        if let Some(token) = put.fill {
-            request = request.header(FILL, token);
-        }
         if put.if_absent {
             request = request.header(header::IF_NONE_MATCH, "*");
         }
@@ -286,6 +295,16 @@ impl Client {
 /// Percent-encodes all characters that may have a meaning in a URL.
 pub fn encode(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODED).to_string()
+}
+
+/// Returns the end of a wait that begins now.
+fn after(wait: Duration) -> Instant {
+    Instant::now() + wait.min(WAIT_MAX)
+}
+
+/// Rounds a duration up to milliseconds, so that a short one does not become zero.
+fn millis(time: Duration) -> u64 {
+    time.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX)
 }
 
 fn bearer(token: &str) -> Result<HeaderValue, ClientError> {

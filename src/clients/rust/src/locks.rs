@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{ApiRequest, Client, ClientError, WAIT_DIVISOR, encode};
+use crate::{ApiRequest, Client, ClientError, WAIT_DIVISOR, after, encode};
 
 /// An acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -47,7 +47,7 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<OwnedLock>, ClientError> {
         let body = json!({ "owner": owner, "ttl_ms": ttl.as_millis() as u64 });
-        let until = Instant::now() + wait;
+        let until = after(wait);
         loop {
             let left = until.saturating_duration_since(Instant::now()).min(self.timeout / WAIT_DIVISOR);
             let query =

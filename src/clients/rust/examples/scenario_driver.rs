@@ -1,0 +1,253 @@
+//! Runs this client in the scenarios that all clients share. `cluster-tests/compat/packages` sends it one JSON request per
+//! line, and is also the origin that it loads from.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hyper::Method;
+use parking_lot::Mutex;
+use quorate_client::{
+    ApiRequest, Cache, Client, ClientError, HttpPeers, LoadError, LockError, LockGuard, Put, Serializer,
+    SerializerError,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::RwLock;
+
+/// Longer than any scenario blocks a load.
+const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
+const HIT_COST_ROUNDS: usize = 10;
+
+#[derive(Deserialize)]
+struct Config {
+    addresses: Vec<String>,
+    origin: String,
+    lease_ms: Option<u64>,
+    load_max_ms: Option<u64>,
+    timeout_ms: Option<u64>,
+    serializer: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    id: u64,
+    op: String,
+    key: String,
+    keys: Vec<String>,
+    name: String,
+    handle: u64,
+    value: Value,
+    tags: Value,
+    ttl_ms: Option<u64>,
+    refresh_ms: Option<u64>,
+    absent_ttl_ms: Option<u64>,
+    wait_ms: Option<u64>,
+    fail_open: bool,
+    lossy: bool,
+    count: usize,
+}
+
+/// The kind of an error in the driver's protocol, and its message.
+struct Failure(&'static str, String);
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self(if error.is_unavailable() { "unavailable" } else { "other" }, error.to_string())
+    }
+}
+
+impl From<LoadError<ClientError>> for Failure {
+    fn from(error: LoadError<ClientError>) -> Self {
+        match error {
+            LoadError::Unavailable(error) | LoadError::Client(error) => error.into(),
+            LoadError::Load(_) | LoadError::SharedLoad(_) => Self("load", error.to_string()),
+            LoadError::WaitTimeout { .. } => Self("wait-timeout", error.to_string()),
+            LoadError::Serializer(_) => Self("other", error.to_string()),
+        }
+    }
+}
+
+impl From<LockError> for Failure {
+    fn from(error: LockError) -> Self {
+        match error {
+            LockError::Client(error) => error.into(),
+            LockError::Timeout { .. } => Self("lock-timeout", error.to_string()),
+            LockError::Lost(_) => Self("lock-lost", error.to_string()),
+        }
+    }
+}
+
+/// JSON, with its bytes in reverse order if `is_reversed`.
+#[derive(Clone)]
+struct Format {
+    is_reversed: bool,
+}
+
+impl Format {
+    fn order(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+        if self.is_reversed {
+            bytes.reverse();
+        }
+        bytes
+    }
+}
+
+impl Serializer<Value> for Format {
+    fn serialize(&self, value: &Value) -> Result<Vec<u8>, SerializerError> {
+        Ok(self.order(serde_json::to_vec(value)?))
+    }
+
+    fn deserialize(&self, bytes: &[u8]) -> Result<Value, SerializerError> {
+        Ok(serde_json::from_slice(&self.order(bytes.to_vec()))?)
+    }
+}
+
+/// A lock that several requests use, until one of them takes it out to release it.
+type SharedGuard = Arc<RwLock<Option<LockGuard>>>;
+
+struct Driver {
+    client: Client,
+    cache: Cache<Format>,
+    origin: Client,
+    locks: Mutex<BTreeMap<u64, SharedGuard>>,
+}
+
+impl Driver {
+    fn new(config: Config) -> Result<Self, ClientError> {
+        let mut client = Client::connect(config.addresses)?;
+        if let Some(timeout) = config.timeout_ms {
+            client = client.timeout(Duration::from_millis(timeout));
+        }
+        let is_reversed = config.serializer.is_some_and(|name| name == "reversed");
+        let mut cache = Cache::new(client.clone()).serializer(Format { is_reversed });
+        cache = with(cache, config.lease_ms, Cache::lease);
+        cache = with(cache, config.load_max_ms, Cache::load_max);
+        let origin = Client::from_parts(Arc::new(vec![config.origin]), Arc::new(HttpPeers::new(None)));
+        Ok(Self { client, cache, origin: origin.timeout(ORIGIN_TIMEOUT), locks: Mutex::default() })
+    }
+
+    async fn execute(&self, request: &Request) -> Result<Value, Failure> {
+        let (key, ttl) = (&request.key, request.ttl_ms.map(Duration::from_millis));
+        let put = |value: String| ttl.into_iter().fold(Put::new(value.into_bytes()), Put::expires_in);
+        let load_one =
+            async || Ok::<_, ClientError>(self.load(request.id, vec![key.clone()]).await?.remove(key));
+        let guard = self.locks.lock().get(&request.handle).cloned().unwrap_or_default();
+        let no_lock = || Failure("other", format!("no lock has the handle {}", request.handle));
+        match request.op.as_str() {
+            "get" => {
+                let value = self.cache_for(request).get_or_load(key, load_one).await?;
+                return Ok(if request.lossy { json!(format!("{value:?}")) } else { json!(value) });
+            }
+            "get_many" => {
+                let (cache, load) = (self.cache_for(request), |keys| self.load(request.id, keys));
+                return Ok(json!(cache.get_or_load_many(request.keys.clone(), load).await?));
+            }
+            "plain_get" => {
+                if let Some(entry) = self.client.get(key).await? {
+                    return Ok(entry.value.json().unwrap_or_default());
+                }
+                let value = json!(load_one().await?);
+                self.client.put(key, put(value.to_string())).await?;
+                return Ok(value);
+            }
+            "hit_cost" => return self.hit_cost(request).await,
+            "invalidate" => self.client.invalidate_tags(tags(request)).await?,
+            "delete" => {
+                for key in &request.keys {
+                    self.client.delete(key).await?;
+                }
+            }
+            "lock" => {
+                let wait = Duration::from_millis(request.wait_ms.unwrap_or(10_000));
+                let guard =
+                    self.client.lock(&request.name, ttl.unwrap_or(Duration::from_secs(30)), wait).await?;
+                let fence = guard.fence();
+                self.locks.lock().insert(request.id, Arc::new(RwLock::new(Some(guard))));
+                return Ok(json!(fence));
+            }
+            "lock_set" => {
+                let guard = guard.read().await;
+                guard.as_ref().ok_or_else(no_lock)?.put(key, put(request.value.to_string())).await?;
+            }
+            "await_lost" => guard.read().await.as_ref().ok_or_else(no_lock)?.lost().await,
+            "unlock" => guard.write().await.take().ok_or_else(no_lock)?.release().await?,
+            other => return Err(Failure("other", format!("unknown op {other:?}"))),
+        }
+        Ok(json!(true))
+    }
+
+    fn cache_for(&self, request: &Request) -> Cache<Format> {
+        let mut cache = self.cache.tags(tags(request)).fail_open(request.fail_open);
+        cache = with(cache, request.ttl_ms, Cache::ttl);
+        cache = with(cache, request.refresh_ms, Cache::refresh);
+        cache = with(cache, request.absent_ttl_ms, Cache::absent_ttl);
+        with(cache, request.wait_ms, Cache::wait)
+    }
+
+    async fn load(&self, id: u64, keys: Vec<String>) -> Result<BTreeMap<String, Value>, ClientError> {
+        let request = ApiRequest::new(Method::POST, "/load").json(&json!({ "id": id, "keys": keys }));
+        let mut values: BTreeMap<String, Value> = self.origin.call(&request).await?.parse()?;
+        values.retain(|_, value| !value.is_null());
+        Ok(values)
+    }
+
+    async fn hit_cost(&self, request: &Request) -> Result<Value, Failure> {
+        let (mut gets, mut hits) = (Vec::new(), Vec::new());
+        for _ in 0..HIT_COST_ROUNDS {
+            for _ in 0..request.count.div_ceil(HIT_COST_ROUNDS).max(1) {
+                let started = Instant::now();
+                let _ = self.client.get(&request.key).await?.map(|entry| entry.value.json::<Value>());
+                gets.push(started.elapsed());
+                let started = Instant::now();
+                self.cache.get_or_load(&request.key, async || Ok::<_, ClientError>(None::<Value>)).await?;
+                hits.push(started.elapsed());
+            }
+        }
+        let [get_us, hit_us] = [gets, hits].map(|mut times| {
+            times.sort();
+            times[times.len() / 2].as_secs_f64() * 1e6
+        });
+        Ok(json!({ "get_us": get_us, "hit_us": hit_us }))
+    }
+}
+
+fn with(
+    cache: Cache<Format>,
+    ms: Option<u64>,
+    option: fn(&Cache<Format>, Duration) -> Cache<Format>,
+) -> Cache<Format> {
+    match ms {
+        Some(ms) => option(&cache, Duration::from_millis(ms)),
+        None => cache,
+    }
+}
+
+/// Returns the tags of a request. In Rust, the types already rule out that a string is taken for a list.
+fn tags(request: &Request) -> Vec<String> {
+    match &request.tags {
+        Value::String(tag) => vec![tag.clone()],
+        list => serde_json::from_value(list.clone()).unwrap_or_default(),
+    }
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let config = std::env::args().nth(1).ok_or("usage: scenario_driver JSON")?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let _entered = runtime.enter();
+    let driver = Arc::new(Driver::new(serde_json::from_str(&config)?)?);
+    println!("{}", json!({ "ready": true }));
+    for line in std::io::stdin().lines() {
+        let (driver, request) = (driver.clone(), serde_json::from_str::<Request>(&line?)?);
+        runtime.spawn(async move {
+            let reply = match driver.execute(&request).await {
+                Ok(result) => json!({ "id": request.id, "ok": result }),
+                Err(Failure(kind, message)) => json!({ "id": request.id, "error": kind, "message": message }),
+            };
+            println!("{reply}");
+        });
+    }
+    Ok(())
+}

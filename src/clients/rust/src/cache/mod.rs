@@ -1,0 +1,366 @@
+//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and the others wait.
+//!
+//! A fill lease elects that caller in the cluster, and a flight lets the other callers of this process wait for it without
+//! requests of their own. The packages for Python and Node.js follow the same steps.
+
+mod fill_lease;
+mod flights;
+mod serializer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+
+use self::fill_lease::{FillLease, Lookup};
+use self::flights::{FlightResult, Flights, Role};
+pub use self::serializer::{Json, Serializer, SerializerError};
+use crate::{Client, ClientError, Put, WAIT_DIVISOR, after};
+
+/// The number of requests that one batch has in flight.
+const BATCH_REQUESTS_MAX: usize = 32;
+/// How long an absence is cached if neither its TTL nor that of values is set.
+const ABSENT_TTL: Duration = Duration::from_secs(60);
+
+/// Why [`Cache::get_or_load`] failed. `E` is the loader's error.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError<E> {
+    /// The cache cannot serve requests at present, and [`Cache::fail_open`] is off.
+    #[error("the cache is unavailable")]
+    Unavailable(#[source] ClientError),
+    /// The cache rejected a request, for example for lack of permission.
+    #[error(transparent)]
+    Client(ClientError),
+    /// This caller's loader failed.
+    #[error("the loader failed")]
+    Load(#[source] E),
+    /// This caller waited for another one in the same process, whose load failed with this message.
+    #[error("the load of another caller failed: {0}")]
+    SharedLoad(String),
+    /// Another caller was still loading the key at the end of [`Cache::wait`].
+    #[error("another caller was still loading {key:?} after {wait:?}; raise `wait` if loads take longer")]
+    WaitTimeout {
+        /// The key that was being loaded.
+        key: String,
+        /// How long this caller waited.
+        wait: Duration,
+    },
+    /// A value could not be serialised or deserialised.
+    #[error("the serializer failed")]
+    Serializer(#[source] SerializerError),
+}
+
+/// Reads values, and loads missing ones once for all callers in the cluster.
+///
+/// Create one for each process and clone it, because only clones share their loads. Each option returns a changed clone,
+/// so it can also be set for one call:
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// let cache = quorate_client::Cache::new(client).ttl(Duration::from_secs(600));
+/// let query = async || std::io::Result::Ok(Some("Ann".to_owned()));
+/// let name = cache.tags(["user:42"]).get_or_load("name:42", query).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Cache<S = Json> {
+    client: Client,
+    flights: Arc<Flights>,
+    serializer: S,
+    options: Options,
+}
+
+#[derive(Debug, Clone)]
+struct Options {
+    ttl: Option<Duration>,
+    absent_ttl: Option<Duration>,
+    tags: Option<TagsOf>,
+    refresh: Duration,
+    wait: Duration,
+    lease: Duration,
+    load_max: Duration,
+    fail_open: bool,
+}
+
+#[derive(Clone)]
+struct TagsOf(Arc<TagsFn>);
+
+type TagsFn = dyn Fn(&str) -> Vec<String> + Send + Sync;
+
+impl fmt::Debug for TagsOf {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("TagsOf")
+    }
+}
+
+/// A key that this caller loads.
+struct Load {
+    key: String,
+    /// `None` if the cache is unavailable.
+    lease: Option<FillLease>,
+    /// The value that is being refreshed.
+    cached: Option<Bytes>,
+}
+
+impl Cache {
+    /// Creates a cache of JSON values in the client's namespace.
+    pub fn new(client: Client) -> Self {
+        let options = Options {
+            ttl: None,
+            absent_ttl: None,
+            tags: None,
+            refresh: Duration::ZERO,
+            wait: Duration::from_secs(10),
+            lease: Duration::from_secs(5),
+            load_max: Duration::from_secs(300),
+            fail_open: false,
+        };
+        Self { client, flights: Arc::default(), serializer: Json, options }
+    }
+}
+
+impl<S: Clone> Cache<S> {
+    /// Sets the TTL of loaded values. By default, the namespace's TTL policy applies.
+    pub fn ttl(&self, ttl: Duration) -> Self {
+        self.with(|options| options.ttl = Some(ttl))
+    }
+
+    /// Sets how long it is cached that the origin has no such key. Zero disables this. The default is the TTL of values,
+    /// or one minute without one.
+    pub fn absent_ttl(&self, ttl: Duration) -> Self {
+        self.with(|options| options.absent_ttl = Some(ttl))
+    }
+
+    /// Tags the loaded values and absences, for [`Client::invalidate_tags`].
+    pub fn tags<T: Into<String>>(&self, tags: impl IntoIterator<Item = T>) -> Self {
+        let tags: Vec<String> = tags.into_iter().map(Into::into).collect();
+        self.tags_of(move |_| tags.clone())
+    }
+
+    /// Like [`Self::tags`], with a function from a key to its tags.
+    pub fn tags_of(&self, tags: impl Fn(&str) -> Vec<String> + Send + Sync + 'static) -> Self {
+        self.with(|options| options.tags = Some(TagsOf(Arc::new(tags))))
+    }
+
+    /// Enables refresh-ahead: in this last part of a value's TTL, one caller loads it again, while the others get the
+    /// cached value. So does that caller if its loader fails.
+    pub fn refresh(&self, window: Duration) -> Self {
+        self.with(|options| options.refresh = window)
+    }
+
+    /// Sets how long a caller waits for another's load. The default is 10 s.
+    pub fn wait(&self, wait: Duration) -> Self {
+        self.with(|options| options.wait = wait)
+    }
+
+    /// Sets the TTL of a fill lease, at most 60 s: how long others wait for a process that crashed while loading. The
+    /// default is 5 s.
+    pub fn lease(&self, lease: Duration) -> Self {
+        self.with(|options| options.lease = lease)
+    }
+
+    /// Sets for how long a load renews its lease, so that a hung loader does not block its key. The default is 5 minutes.
+    pub fn load_max(&self, load_max: Duration) -> Self {
+        self.with(|options| options.load_max = load_max)
+    }
+
+    /// Chooses whether a caller runs its loader if the cache is unavailable. It then stores nothing. The default is an error.
+    pub fn fail_open(&self, fail_open: bool) -> Self {
+        self.with(|options| options.fail_open = fail_open)
+    }
+
+    /// Replaces the format of the values.
+    pub fn serializer<N>(&self, serializer: N) -> Cache<N> {
+        let Self { client, flights, options, .. } = self.clone();
+        Cache { client, flights, serializer, options }
+    }
+
+    fn with(&self, change: impl FnOnce(&mut Options)) -> Self {
+        let mut cache = self.clone();
+        change(&mut cache.options);
+        cache
+    }
+}
+
+impl<S> Cache<S> {
+    /// Reads a key, and calls `load` if it is missing and no other caller is loading it. `None` means that the origin has no
+    /// such key. A loaded value passes through the serializer, so it equals what a later hit returns.
+    ///
+    /// The result is never older than an invalidation that returned before the call.
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub async fn get_or_load<T, E, F>(
+        &self,
+        key: &str,
+        load: impl FnOnce() -> F,
+    ) -> Result<Option<T>, LoadError<E>>
+    where
+        S: Serializer<T>,
+        E: fmt::Display,
+        F: Future<Output = Result<Option<T>, E>>,
+    {
+        let mut load = Some(load);
+        let load_one = |keys: Vec<String>| {
+            let loading = load.take().expect("a call loads each key at most once")();
+            async move { Ok(keys.into_iter().zip(loading.await?).collect()) }
+        };
+        Ok(self.get_or_load_many([key], load_one).await?.into_values().next())
+    }
+
+    /// Like [`Self::get_or_load`] for several keys. `load` gets the missing keys, and both it and the result leave out those
+    /// that the origin does not have. It is called again only for keys whose load another caller has given up.
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub async fn get_or_load_many<K: Into<String>, T, E, F>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        mut load: impl FnMut(Vec<String>) -> F,
+    ) -> Result<BTreeMap<String, T>, LoadError<E>>
+    where
+        S: Serializer<T>,
+        E: fmt::Display,
+        F: Future<Output = Result<BTreeMap<String, T>, E>>,
+    {
+        let mut unread: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
+        let (mut found, mut awaited, mut until) = (BTreeMap::new(), None, None);
+        loop {
+            let read = |key: String| async move {
+                let lookup = self.look_up(&key, Duration::ZERO).await;
+                (key, lookup)
+            };
+            let reads = stream::iter(std::mem::take(&mut unread)).map(read);
+            let lookups: Vec<_> = reads.buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
+            let mut loads = Vec::new();
+            for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
+                match lookup {
+                    Ok(Lookup::Found(value)) => found.extend(value.map(|value| (key, value))),
+                    Ok(Lookup::Granted(lease, cached)) => {
+                        loads.push(Load { key, lease: Some(lease), cached })
+                    }
+                    Ok(Lookup::Busy) => drop(unread.insert(key)),
+                    Err(error) if !error.is_unavailable() => return Err(LoadError::Client(error)),
+                    Err(_) if self.options.fail_open => loads.push(Load { key, lease: None, cached: None }),
+                    Err(error) => return Err(LoadError::Unavailable(error)),
+                }
+            }
+            // A caller has no lease while it waits, so batches that overlap cannot wait for each other.
+            if !loads.is_empty() {
+                let loaded = load(loads.iter().map(|load| load.key.clone()).collect()).await;
+                let loaded = loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values));
+                found.append(&mut self.finish(loads, loaded).await?);
+            }
+            let Some(key) = unread.pop_first() else { break };
+            let until = *until.get_or_insert_with(|| after(self.options.wait));
+            let lookup = self.await_load(&key, until).await?;
+            awaited = Some((key, lookup));
+        }
+        let mut values = BTreeMap::new();
+        for (key, bytes) in found {
+            values.insert(key, self.serializer.deserialize(&bytes).map_err(LoadError::Serializer)?);
+        }
+        Ok(values)
+    }
+
+    fn serialize<T, E>(&self, values: BTreeMap<String, T>) -> Result<BTreeMap<String, Bytes>, LoadError<E>>
+    where
+        S: Serializer<T>,
+    {
+        let mut all = BTreeMap::new();
+        for (key, value) in values {
+            all.insert(key, self.serializer.serialize(&value).map_err(LoadError::Serializer)?.into());
+        }
+        Ok(all)
+    }
+
+    /// Stores the result of a load, or releases its leases if it failed. Returns the values of its keys.
+    async fn finish<E: fmt::Display>(
+        &self,
+        loads: Vec<Load>,
+        loaded: Result<BTreeMap<String, Bytes>, LoadError<E>>,
+    ) -> Result<BTreeMap<String, Bytes>, LoadError<E>> {
+        let mut loaded = match loaded {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                let cached: Option<_> =
+                    loads.iter().map(|load| Some((load.key.clone(), load.cached.clone()?))).collect();
+                let message =
+                    if let LoadError::Load(cause) = &error { cause.to_string() } else { error.to_string() };
+                let leases =
+                    stream::iter(loads.into_iter().filter_map(|load| load.lease).collect::<Vec<_>>());
+                leases.for_each_concurrent(BATCH_REQUESTS_MAX, |lease| lease.fail(message.clone())).await;
+                return cached.ok_or(error);
+            }
+        };
+        let (mut values, mut fills) = (BTreeMap::new(), Vec::new());
+        for Load { key, lease, .. } in loads {
+            let value = loaded.remove(&key);
+            fills.extend(lease.map(|lease| self.fill(lease, key.clone(), value.clone())));
+            values.extend(value.map(|value| (key, value)));
+        }
+        let filled: Vec<_> = stream::iter(fills).buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
+        filled.into_iter().collect::<Result<(), _>>().map_err(LoadError::Client)?;
+        Ok(values)
+    }
+
+    async fn fill(&self, lease: FillLease, key: String, value: Option<Bytes>) -> Result<(), ClientError> {
+        let Options { ttl, absent_ttl, tags, .. } = &self.options;
+        let tags = tags.as_ref().map(|tags| tags.0(&key)).unwrap_or_default();
+        let Some(value) = value else {
+            return lease.fill_absent(absent_ttl.or(*ttl).unwrap_or(ABSENT_TTL), &tags).await;
+        };
+        let put = Put::new(value.clone()).tags(tags);
+        lease.fill(value, &if let Some(ttl) = ttl { put.expires_in(*ttl) } else { put }).await
+    }
+
+    /// Waits for another caller's load of a key. The result is never [`Lookup::Busy`].
+    async fn await_load<E>(
+        &self,
+        key: &str,
+        until: Instant,
+    ) -> Result<Result<Lookup, ClientError>, LoadError<E>> {
+        while Instant::now() < until {
+            let lookup = match self.flights.join(key) {
+                Role::Joiner(flight) => match timeout_at(until, flight.result()).await {
+                    Ok(Some(FlightResult::Filled(value))) => Ok(Lookup::Found(value)),
+                    Ok(Some(FlightResult::Failed(message))) => return Err(LoadError::SharedLoad(message)),
+                    Ok(None) => self.look_up(key, Duration::ZERO).await,
+                    Err(_) => break,
+                },
+                Role::Watcher(flight) => loop {
+                    let left = until.saturating_duration_since(Instant::now());
+                    let lookup = self.look_up(key, left.min(self.client.timeout / WAIT_DIVISOR)).await;
+                    if let Some(message) = flight.failure() {
+                        return Err(LoadError::SharedLoad(message));
+                    }
+                    if !matches!(lookup, Ok(Lookup::Busy)) || Instant::now() >= until {
+                        break lookup;
+                    }
+                },
+            };
+            if !matches!(lookup, Ok(Lookup::Busy)) {
+                return Ok(lookup);
+            }
+        }
+        Err(LoadError::WaitTimeout { key: key.to_owned(), wait: self.options.wait })
+    }
+
+    async fn look_up(&self, key: &str, wait: Duration) -> Result<Lookup, ClientError> {
+        let Options { lease, load_max, refresh, .. } = self.options;
+        fill_lease::look_up(
+            &self.client,
+            &self.flights,
+            key,
+            fill_lease::Times { lease, load_max, refresh, wait },
+        )
+        .await
+    }
+}

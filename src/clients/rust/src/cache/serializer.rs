@@ -1,0 +1,36 @@
+//! The format of cached values.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Why a value could not be serialised or deserialised.
+pub type SerializerError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Converts values of type `T` to the bytes that are cached, and back.
+pub trait Serializer<T> {
+    /// Returns the bytes of a value.
+    ///
+    /// # Errors
+    /// If the format cannot represent the value.
+    fn serialize(&self, value: &T) -> Result<Vec<u8>, SerializerError>;
+
+    /// Returns the value of these bytes.
+    ///
+    /// # Errors
+    /// If the bytes are not a `T` in this format.
+    fn deserialize(&self, bytes: &[u8]) -> Result<T, SerializerError>;
+}
+
+/// JSON, which is also the default of the packages for Python and Node.js.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Json;
+
+impl<T: Serialize + DeserializeOwned> Serializer<T> for Json {
+    fn serialize(&self, value: &T) -> Result<Vec<u8>, SerializerError> {
+        Ok(serde_json::to_vec(value)?)
+    }
+
+    fn deserialize(&self, bytes: &[u8]) -> Result<T, SerializerError> {
+        Ok(serde_json::from_slice(bytes)?)
+    }
+}
