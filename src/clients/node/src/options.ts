@@ -15,7 +15,7 @@ export interface LoadOptions {
   ttlMs?: number | undefined;
   /** One caller reloads a value during this last part of its TTL. Default: 0 (off). */
   refreshMs?: number | undefined;
-  /** How long a loader's null or undefined is cached; 0 turns that off. Default: `ttlMs`, or else 60 s. */
+  /** How long a loader's null or undefined is cached; 0 disables that. Default: `ttlMs`, or else 60 s. */
   absentTtlMs?: number | undefined;
   /** How long to wait for another caller's load. Default: 10 s. */
   waitMs?: number | undefined;
