@@ -5,6 +5,7 @@ import itertools
 import json
 import re
 import socket
+import tempfile
 from dataclasses import dataclass
 
 HOST = "127.0.0.1"
@@ -51,13 +52,21 @@ class Node:
 
     async def command(self, *arguments):
         """Sends one command, independently of the client under test."""
+        [reply] = await self.pipeline([arguments])
+        return reply
+
+    async def pipeline(self, commands):
         reader, writer = await asyncio.open_connection(HOST, self.resp)
-        encoded = [str(argument).encode() for argument in arguments]
-        writer.write(b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(item), item) for item in encoded))
+        writer.write(b"".join(map(encode_command, commands)))
         try:
-            return await step(read_reply(reader), arguments[0])
+            return [await step(read_reply(reader), command[0]) for command in commands]
         finally:
             writer.close()
+
+
+def encode_command(arguments):
+    encoded = [str(argument).encode() for argument in arguments]
+    return b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(item), item) for item in encoded)
 
 
 async def read_reply(reader):
@@ -208,10 +217,18 @@ class Driver:
 
     async def start(self, program, settings):
         pipe = asyncio.subprocess.PIPE
-        self.process = await asyncio.create_subprocess_exec(*program, json.dumps(settings), stdin=pipe, stdout=pipe)
+        # The packages log the failures that scenarios provoke, so the log is shown only if a scenario fails.
+        self.log = tempfile.TemporaryFile()
+        self.process = await asyncio.create_subprocess_exec(
+            *program, json.dumps(settings), stdin=pipe, stdout=pipe, stderr=self.log
+        )
         line = await step(self.process.stdout.readline(), "the driver to start")
-        equal(json.loads(line or "null"), {"ready": True}, "the driver's first line")
+        assert json.loads(line or "null") == {"ready": True}, f"the driver did not start: {self.end_of_log()}"
         self.reader = asyncio.create_task(self.read_replies())
+
+    def end_of_log(self):
+        self.log.seek(0)
+        return self.log.read()[-2000:].decode(errors="replace")
 
     async def read_replies(self):
         while line := await self.process.stdout.readline():
@@ -258,6 +275,7 @@ class Driver:
         if self.process.returncode is None:
             self.process.kill()
         await self.process.wait()
+        self.log.close()
         if self.proxy:
             self.proxy.close()
 
@@ -290,8 +308,9 @@ class Target:
             ports = [proxy.port]
         addresses = [f"{HOST}:{port}" for port in ports or map(self.port, self.nodes)]
         defaults = {"client": self.client, "mode": self.mode, "addresses": addresses, "origin": self.origin.url}
+        defaults |= {"service": "quorate", "lease_ms": LONG_MS, "timeout_ms": LONG_MS}
         driver = Driver(proxy)
-        await driver.start(self.program, {**defaults, "service": "quorate", "lease_ms": LONG_MS, **settings})
+        await driver.start(self.program, defaults | settings)
         return driver
 
     async def close(self):
@@ -365,6 +384,8 @@ class Scenario:
 
     async def close(self, passed):
         for driver in self.disposable + ([] if passed else self.reusable):
+            if not passed:
+                print(driver.end_of_log(), end="", flush=True)
             await driver.stop()
         if passed:
             self.target.idle += self.reusable

@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 
 from harness import HOST, Node, Origin, Scenario, Target, step
-from race import RACES
+from race import RACES, pipelined_renewals_do_not_undo_deletions
 from scenarios import FAILOVER_SCENARIOS, SCENARIOS
 
 HERE = Path(__file__).resolve().parent
@@ -130,6 +130,7 @@ class Runner:
         # The scenarios mostly wait, so the clients of one mode run concurrently.
         for mode in self.arguments.modes.split(","):
             await asyncio.gather(*(self.run_in_order(target, SCENARIOS) for target in targets if target.mode == mode))
+        await self.run_in_order(targets[0], [(pipelined_renewals_do_not_undo_deletions, [targets[0].mode])])
         for target in targets:
             await self.run_in_order(target, [(function, ["standalone"]) for function in RACES])
         # Hits are measured on the leader, where a GET is cheapest and the client's overhead shows most.

@@ -8,6 +8,8 @@ import random
 import sqlite3
 from contextlib import closing
 
+from harness import LONG_MS, equal
+
 ROWS = 2
 READERS_PER_ROW = 4
 WRITES_PER_ROW = 100
@@ -89,6 +91,26 @@ async def race_with_get_and_set(s):
     reads, stale = await race(s, lambda driver, key: driver.send("plain_get", key=key, ttl_ms=600_000), delete)
     assert stale > 0, f"the race is too weak to show the fault of GET and SET: {summary(s, reads, stale)}"
     return summary(s, reads, stale) + " (fails, as it must)"
+
+
+async def pipelined_renewals_do_not_undo_deletions(s):
+    """A batch renews its leases in one pipeline, which spans groups. This tests the server, and needs no client."""
+
+    async def keep_renewing(tokens):
+        while not deleted.is_set():
+            await s.target.nodes[0].pipeline([("CACHE.RENEW", key, token, LONG_MS) for key, token in tokens.items()])
+
+    for batch in range(10):
+        keys = [s.name(f"{batch}:{index}") for index in range(6)]
+        tokens = {key: await s.take_lease(key) for key in keys}
+        deleted = asyncio.Event()
+        renewals = asyncio.create_task(keep_renewing(tokens))
+        for key in keys:
+            await s.command("DEL", key)
+        deleted.set()
+        await renewals
+        for key, token in tokens.items():
+            equal(await s.command("CACHE.SET", key, "old", "FILL", token), None, "the reply to a fill after DEL")
 
 
 RACES = [race_with_leases_and_deletion, race_with_leases_and_tags, race_with_get_and_set]
