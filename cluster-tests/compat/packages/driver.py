@@ -4,10 +4,10 @@ import asyncio
 import contextlib
 import http.client
 import json
+import logging
 import os
 import statistics
 import sys
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
@@ -67,7 +67,7 @@ def cache_options():
     return {"serializer": serializer, **seconds(CONFIG, "lease", "load_max")}
 
 
-def connect(library):
+def connect(library, mode):
     """Creates a client of `redis` or `redis.asyncio`."""
     addresses = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in CONFIG["addresses"])]
     timeout = CONFIG.get("timeout_ms", 10_000) / 1000
@@ -75,12 +75,12 @@ def connect(library):
     options = {"max_connections": CONCURRENCY_MAX, **timeouts}
     # The default number of retries depends on the version of redis-py, and multiplies the timeout.
     retry = library.retry.Retry(redis.backoff.NoBackoff(), 1)
-    if CONFIG["mode"] == "cluster":
+    if mode == "cluster":
         nodes = [library.cluster.ClusterNode(*address) for address in addresses]
         if redis.VERSION >= (6,):
             options["retry"] = retry
         return library.cluster.RedisCluster(startup_nodes=nodes, **options)
-    if CONFIG["mode"] == "sentinel":
+    if mode == "sentinel":
         sentinel = library.sentinel.Sentinel(addresses, sentinel_kwargs={"retry": retry, **timeouts})
         return sentinel.master_for(CONFIG["service"], retry=retry, **options)
     return library.Redis(host=addresses[0][0], port=addresses[0][1], retry=retry, **options)
@@ -115,19 +115,13 @@ class SyncDriver:
 
     def __init__(self):
         self.locks = {}
-        self.connecting = threading.Lock()
-        self.client = self.cache = None
-
-    def execute(self, request):
-        # The constructor of the cluster client connects, and the driver must start even if that fails.
-        with self.connecting:
-            if self.cache is None:
-                try:
-                    self.client = connect(redis)
-                except redis.exceptions.RedisClusterException as error:
-                    raise quorate.CacheUnavailable(str(error)) from error
-                self.cache = quorate.Cache(self.client, **cache_options())
-        return getattr(self, request["op"])(request)
+        try:
+            self.client = connect(redis, CONFIG["mode"])
+        except redis.exceptions.RedisClusterException:
+            # This client cannot be created without a reachable node, so the package never sees it in that state.
+            print("no node is reachable, so a standalone client replaces the cluster client", file=sys.stderr)
+            self.client = connect(redis, "standalone")
+        self.cache = quorate.Cache(self.client, **cache_options())
 
     def get(self, request):
         value = self.cache.get_or_load(request["key"], lambda: load(request), **read_options(request))
@@ -187,7 +181,7 @@ class AsyncDriver:
 
     def __init__(self):
         self.locks = {}
-        self.client = connect(redis.asyncio)
+        self.client = connect(redis.asyncio, CONFIG["mode"])
         self.cache = quorate.asyncio.Cache(self.client, **cache_options(), **seconds(CONFIG, "timeout"))
 
     async def get(self, request):
@@ -248,7 +242,7 @@ class AsyncDriver:
 async def respond(driver, request):
     try:
         if isinstance(driver, SyncDriver):
-            reply = {"ok": await asyncio.to_thread(driver.execute, request)}
+            reply = {"ok": await asyncio.to_thread(getattr(driver, request["op"]), request)}
         else:
             reply = {"ok": await getattr(driver, request["op"])(request)}
     except Exception as error:
@@ -257,6 +251,8 @@ async def respond(driver, request):
 
 
 async def main():
+    # The scenarios cause the failures that the package warns of.
+    logging.getLogger("quorate").setLevel(logging.ERROR)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CONCURRENCY_MAX))
     driver = AsyncDriver() if CONFIG["client"] == "redis-py-asyncio" else SyncDriver()
     print(json.dumps({"ready": True}), flush=True)

@@ -88,4 +88,4 @@ class Cache:
 
     def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10) -> Lock:
         """Returns a context manager. Entering it can raise LockTimeout, and leaving it LockLost."""
-        return Lock(self._cache._runtime, self._cache._settings, name, ttl, wait)
+        return Lock(self._cache._runtime, self._cache._settings(), name, ttl, wait)

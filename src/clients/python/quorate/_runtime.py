@@ -23,6 +23,10 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a coroutine of the synchronous client was suspended")
 
 
+def _raw(command: Command) -> dict[str, bool]:
+    return {} if command[0] == "DEL" else {"NEVER_DECODE": True}  # redis-py 4.3 rejects this option for DEL.
+
+
 class Runtime:
     event: Callable[[], Any] = asyncio.Event
 
@@ -39,7 +43,7 @@ class Runtime:
     async def send(self, *command: object) -> Any:
         """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
         try:
-            return await self._complete(self._client.execute_command(*command, NEVER_DECODE=True))
+            return await self._complete(self._client.execute_command(*command, **_raw(command)))
         except Exception as error:
             return classify(error)
 
@@ -49,7 +53,7 @@ class Runtime:
         try:
             pipeline = self._client.pipeline(transaction=False)
             for command in commands:
-                pipeline.execute_command(*command, NEVER_DECODE=True)
+                pipeline.execute_command(*command, **_raw(command))
             replies = await self._complete(pipeline.execute(raise_on_error=False))
         except Exception as error:
             replies = [error] * len(commands)

@@ -38,15 +38,16 @@ class Cache:
 
     def __init__(self, client: Redis | RedisCluster, *, timeout: Duration = 10, **options: Unpack[CacheOptions]):
         self._runtime = self._runtime_class(client, milliseconds("timeout", timeout) / 1000)
-        self._options = options
-        self._settings = Settings(options, {})
+        # Validating a call's options each time would make a hit noticeably slower.
+        self._settings = functools.lru_cache(lambda **overrides: Settings(options, cast(Options, overrides)))
+        self._settings()
 
     async def get_or_load(
         self, key: str, loader: Callable[[], Awaitable[T]], *, tags: Tags = (), **options: Unpack[Options]
     ) -> T:
         if not isinstance(key, str):
             raise TypeError(f"invalid key {key!r}: expected a str, not {type(key).__name__}")
-        settings = Settings(self._options, options) if options else self._settings
+        settings = self._settings(**options)
         reply = await self._runtime.send("CACHE.GET", key, *settings.read_arguments)
         if not isinstance(reply, Exception) and reply[1] == 0:
             return cast(T, settings.loads(reply[0]))
@@ -63,14 +64,14 @@ class Cache:
         keys = strings("key", keys)
         common = [] if callable(tags) else strings("tag", tags)
         tags_of = tags if callable(tags) else lambda _: common
-        read = Read(self._runtime, Settings(self._options, options), loader, tags_of)
+        read = Read(self._runtime, self._settings(**options), loader, tags_of)
         values = await read.resolve(await read.request(keys))
         return {key: values[key] for key in keys if values[key] is not None}
 
     def cached(
         self, key: str | Callable[..., str], *, tags: Tags | Callable[..., Tags] = (), **options: Unpack[Options]
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
-        Settings(self._options, options)  # Reports invalid options before the first call.
+        self._settings(**options)  # Reports invalid options before the first call.
         formats = [] if callable(tags) else strings("tag", tags)
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -96,7 +97,7 @@ class Cache:
         await self._execute([("DEL", key) for key in strings("key", keys)])  # Each key may be on another node.
 
     def lock(self, name: str, *, ttl: Duration = 30, wait: Duration = 10) -> Lock:
-        return Lock(self._runtime, self._settings, name, ttl, wait)
+        return Lock(self._runtime, self._settings(), name, ttl, wait)
 
     async def _execute(self, commands: list[Command]) -> None:
         for reply in await self._runtime.batch(commands):

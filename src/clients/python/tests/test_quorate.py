@@ -68,7 +68,7 @@ class SyncTests(unittest.TestCase):
         self.assertEqual(calls, [1])
 
     def test_wrong_password_does_not_fail_open(self):
-        with redis.Redis(port=PORT, username="nobody", password="wrong") as client:
+        with redis.Redis(port=PORT, username="unknown", password="wrong") as client:
             with self.assertRaises(redis.RedisError) as raised:
                 quorate.Cache(client, fail_open=True).get_or_load(self.key, fail)
         self.assertNotIsInstance(raised.exception, quorate.CacheUnavailable)
