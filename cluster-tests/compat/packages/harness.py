@@ -110,7 +110,8 @@ class Proxy:
             if self.delay_next_reply:
                 self.delay_next_reply = False
                 self.delayed[client] = bytearray()
-            node.write(data)
+            # The Rust client would bypass the proxy if it learnt the nodes' addresses, so that request must fail.
+            node.write(data.replace(b"GET /v1/cluster HTTP", b"PATCH /v1/cluster HTTP"))
 
         def on_reply(data):
             self.misses += len(MISS_WITHOUT_LEASE.findall(data))

@@ -51,7 +51,7 @@ class Runner:
         if client == "rust":
             return [os.environ["QUORATE_DRIVER"]]
         if client.startswith("redis-py"):
-            return [installed / "python/bin/python", "-B", HERE / "driver.py"]
+            return [installed / "python/bin/python", HERE / "driver.py"]
         return ["node", installed / "node/driver.mjs"]
 
     def targets(self):

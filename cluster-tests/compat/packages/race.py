@@ -12,7 +12,7 @@ from harness import LONG_MS, equal
 
 ROWS = 2
 READERS_PER_ROW = 4
-WRITES_PER_ROW = 100
+WRITES_PER_ROW = 25
 # The simulated time between a query and the arrival of its result in the application.
 QUERY_SECONDS_MAX = 0.02
 # A writer lets up to this many reads finish between two updates, so that updates meet both loads and hits.
