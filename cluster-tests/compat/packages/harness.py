@@ -111,7 +111,7 @@ class Proxy:
                 self.delay_next_reply = False
                 self.delayed[client] = bytearray()
             # The Rust client would bypass the proxy if it learnt the nodes' addresses, so that request must fail.
-            node.write(data.replace(b"GET /v1/cluster HTTP", b"PATCH /v1/cluster HTTP"))
+            node.write(data.replace(b"GET /v1/cluster", b"PATCH /v1/cluster"))
 
         def on_reply(data):
             self.misses += len(MISS_WITHOUT_LEASE.findall(data))

@@ -13,8 +13,9 @@ from harness import LONG_MS, equal
 ROWS = 2
 READERS_PER_ROW = 4
 WRITES_PER_ROW = 25
-# The simulated time between a query and the arrival of its result in the application.
-QUERY_SECONDS_MAX = 0.02
+# The result of this share of the queries is delayed until the row has been updated and invalidated. A fixed delay
+# would make the race depend on the speed of the machine.
+SLOW_QUERY_SHARE = 1 / 3
 # A writer lets up to this many reads finish between two updates, so that updates meet both loads and hits.
 READS_BETWEEN_WRITES_MAX = 12
 
@@ -27,21 +28,31 @@ async def race(s, read, invalidate):
     invalidated = dict.fromkeys(keys, 0)
     reads = dict.fromkeys(keys, 0)
     stale = 0
-    progress = asyncio.Condition()
+    slow_queries = {key: [] for key in keys}
+    progress = {key: asyncio.Event() for key in keys}
 
     def query(load):
-        [version] = database.execute("SELECT version FROM rows WHERE key = ?", load.keys).fetchone()
-        asyncio.get_running_loop().call_later(random.uniform(0, QUERY_SECONDS_MAX), load.returns, version)
+        [key] = load.keys
+        [version] = database.execute("SELECT version FROM rows WHERE key = ?", (key,)).fetchone()
+        if invalidated[key] < WRITES_PER_ROW and random.random() < SLOW_QUERY_SHARE:
+            slow_queries[key].append((load, version))
+            progress[key].set()
+        else:
+            load.returns(version)
 
     async def keep_writing(key):
         for version in range(1, WRITES_PER_ROW + 1):
             goal = reads[key] + random.randint(0, READS_BETWEEN_WRITES_MAX)
-            async with progress:
-                await progress.wait_for(lambda: reads[key] >= goal)
+            while reads[key] < goal and not slow_queries[key]:
+                progress[key].clear()
+                await progress[key].wait()
             with database:
                 database.execute("UPDATE rows SET version = ? WHERE key = ?", (version, key))
             await invalidate(writer, key)
             invalidated[key] = version
+            while slow_queries[key]:
+                load, result = slow_queries[key].pop()
+                load.returns(result)
 
     async def keep_reading(driver, key):
         nonlocal stale
@@ -49,8 +60,7 @@ async def race(s, read, invalidate):
             version = await read(driver, key)
             stale += version < oldest_allowed
             reads[key] += 1
-            async with progress:
-                progress.notify_all()
+            progress[key].set()
 
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE TABLE rows (key TEXT PRIMARY KEY, version INTEGER)")

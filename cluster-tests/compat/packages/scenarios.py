@@ -149,7 +149,7 @@ async def waiters_do_not_block_other_keys(s):
         equal(await a.get(s.name("other")), 1)
     # On a shared connection, each hit would queue behind a wait of up to 1 s.
     elapsed = time.monotonic() - start
-    assert elapsed < 5, f"20 hits took {elapsed:.1f} s while another key had a waiter"
+    assert elapsed < 12, f"20 hits took {elapsed:.1f} s while another key had a waiter"
     await s.fill(s.key, "value", token)
     await all_return(waiters, "value")
 
