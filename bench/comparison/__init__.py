@@ -1,0 +1,9 @@
+"""The implementation of bench/compare and bench/compare-report. bench/README.md describes the method."""
+
+
+class Failure(Exception):
+    """A server or a client failed. The run records that and continues with the next measurement."""
+
+
+class Fatal(Exception):
+    """The run cannot start or continue."""

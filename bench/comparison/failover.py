@@ -1,0 +1,91 @@
+"""Injects a fault into the primary of a new cluster while ioredis writes to it, and checks every acknowledged write."""
+
+import json
+import random
+import time
+
+from .machines import wait_until
+from .systems import MASTER_NAME
+
+FAULTS = {
+    "kill": "Killed",
+    "pause": "Paused",
+    "partition": "Partitioned, client reaches it",
+    "isolate": "Partitioned, also from the client",
+    "stop": "Stopped gracefully",
+}
+DEFAULT_FAULTS = ["kill", "pause", "partition"]
+SIGNALS = {"kill": "SIGKILL", "pause": "SIGSTOP", "stop": "SIGTERM"}
+WRITES_PER_SECOND = 500
+# A Quorate node that has just started does not vote for one lease duration, which would prolong the failover.
+BEFORE_FAULT_S = 1
+AFTER_FAILOVER_S, AFTER_HEALING_S = 0.5, 1
+KEYS_PER_MGET = 1000
+
+
+def measure(machines, system, fault):
+    system.start()
+    victim = system.agreed_primary()
+    client = start_client(machines, system, victim)
+    wait_until("the first acknowledged write", lambda: acknowledging_hosts(client), [client])
+    # The random part keeps the fault from always having the same phase in a Sentinel's one-second period.
+    time.sleep(BEFORE_FAULT_S + random.random())
+
+    client.call("signal", "SIGUSR2")
+    inject(machines, system, victim, fault)
+    wait_until("a write to a new primary", lambda: acknowledging_hosts(client)[-1] != system.hosts[victim], [client])
+    time.sleep(AFTER_FAILOVER_S)
+    heal(machines, system, victim, fault)
+    time.sleep(AFTER_HEALING_S)
+
+    client.call("signal", "SIGTERM")
+    metrics = json.loads(client.finish(15).splitlines()[-1])
+    acknowledged = metrics.pop("acknowledged")
+    return {**metrics, "acknowledged": len(acknowledged), "lost": count_lost(system, acknowledged)}
+
+
+def start_client(machines, system, victim):
+    # ioredis believes the first Sentinel that replies. The one beside a partitioned Valkey primary still names that
+    # primary, so listing it first would make Valkey lose writes for as long as the partition lasts.
+    hosts = sorted(system.hosts, key=lambda host: host == system.hosts[victim])
+    arguments = (MASTER_NAME, WRITES_PER_SECOND, system.sentinel_port, *hosts)
+    return machines.client.start("client", "node", "../ioredis-failover.js", *arguments)
+
+
+def acknowledging_hosts(client):
+    return client.call("output").splitlines()
+
+
+def inject(machines, system, victim, fault):
+    if fault in SIGNALS:
+        system.servers[victim].call("signal", SIGNALS[fault])
+        return
+    machine = machines.servers[victim]
+    others = machines.all if fault == "isolate" else machines.servers
+    machines.partition(machine, [other for other in others if other is not machine])
+
+
+def heal(machines, system, victim, fault):
+    if fault == "pause":
+        system.servers[victim].call("signal", "SIGCONT")
+    elif fault in SIGNALS:
+        system.servers[victim].restart()
+    else:
+        machines.heal()
+
+
+def count_lost(system, acknowledged):
+    if count_missing(system, acknowledged) == 0:
+        return 0
+    # A write is only lost once the old primary has rejoined without it. Sentinel takes about 10 s to arrange that.
+    system.wait_until("the return of the old primary", system.replicated)
+    return count_missing(system, acknowledged)
+
+
+def count_missing(system, acknowledged):
+    primary, missing = system.agreed_primary(), 0
+    for start in range(0, len(acknowledged), KEYS_PER_MGET):
+        numbers = acknowledged[start : start + KEYS_PER_MGET]
+        values = system.query(primary, "MGET", *(f"write:{number}" for number in numbers))
+        missing += sum(value != str(number) for number, value in zip(numbers, values))
+    return missing

@@ -1,0 +1,201 @@
+"""Starts and inspects the systems under test. Server number N of a system runs on server machine number N."""
+
+import json
+from dataclasses import dataclass
+
+from . import Failure
+from .machines import wait_until
+
+BASELINE = "Valkey, fsync always"
+NO_PERSISTENCE = "Valkey, no persistence"
+WAITAOF = "Valkey, 2 replicas, WAITAOF"
+MASTER_NAME = "quorate"
+FSYNC_ALWAYS = ("--appendonly", "yes", "--appendfsync", "always")
+
+
+@dataclass(frozen=True)
+class Configuration:
+    """A build of Quorate and its flags. `program` is the binary's name on the machines."""
+
+    name: str
+    binary: str
+    flags: list
+    program: str
+
+
+@dataclass(frozen=True)
+class Target:
+    """A server to which clients connect, and the name under which its results are recorded."""
+
+    name: str
+    system: "System"
+    host: str
+    port: int
+
+
+class System:
+    waitaof = False
+    lease_reads = False
+
+    def __init__(self, machines, name, port):
+        self.machines, self.name, self.port = machines, name, port
+        self.hosts = [machine.address for machine in machines.servers]
+        self.servers = []
+
+    def query(self, server, *command, port=None):
+        """Sends a command from the server's own machine, so that a partition does not interfere."""
+        cli = ("valkey-cli", "-h", self.hosts[server], "-p", port or self.port, "-2", "-e", "--json")
+        reply = self.machines.servers[server].run(*cli, *command)
+        try:
+            return json.loads(reply)
+        except ValueError:
+            raise Failure(f"unexpected reply to {command[0]}: {reply.strip()[:200]}") from None
+
+    def wait_until(self, description, condition):
+        return wait_until(f"{description} of {self.name}", condition, self.servers)
+
+    def cpu_seconds(self):
+        return sum(server.call("cpu_seconds") for server in self.servers)
+
+    def primary(self):
+        """Returns the host to which all Sentinels direct clients, or None if they disagree."""
+        command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
+        replies = [self.query(server, *command, port=self.sentinel_port) for server in range(3)]
+        agreed = replies[0] and all(reply == replies[0] for reply in replies)
+        return replies[0][0] if agreed else None
+
+    def agreed_primary(self):
+        """Waits until the Sentinels agree, and returns the number of the primary."""
+        return self.hosts.index(self.wait_until("the primary", self.primary))
+
+
+class Quorate(System):
+    lease_reads = True
+    HTTP_PORT, PEER_PORT, RESP_PORT, CLUSTER_PORT = 17071, 17171, 17271, 17371
+    sentinel_port = RESP_PORT
+
+    def __init__(self, machines, configuration):
+        super().__init__(machines, configuration.name, self.RESP_PORT)
+        self.configuration = configuration
+
+    def start(self):
+        seeds = ",".join(f"{host}:{self.PEER_PORT}" for host in self.hosts)
+        for node, machine in enumerate(self.machines.servers, 1):
+            host = machine.address
+            command = (
+                f"{self.configuration.program} serve --id {node} --data-dir data --seeds {seeds} --bootstrap-expect 3"
+                f" --http {host}:{self.HTTP_PORT} --peer {host}:{self.PEER_PORT} --resp {host}:{self.RESP_PORT}"
+                f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes"
+            )
+            self.servers.append(machine.start("quorate", *command.split(), *self.configuration.flags))
+        self.wait_until("the start", lambda: self.replicated() and self.balanced_leaders())
+
+    def groups(self):
+        endpoint = f"{self.hosts[0]}:{self.HTTP_PORT}"
+        command = (self.configuration.program, "--endpoint", endpoint, "--output", "json", "group", "list")
+        # Group 0 has only metadata.
+        return [group for group in json.loads(self.machines.servers[0].run(*command))["groups"] if group["id"] != 0]
+
+    def replicated(self):
+        groups = self.groups()
+        caught_up = groups and all(len(group["health"]["caught_up"]) == len(group["voters"]) for group in groups)
+        return caught_up and self.primary()
+
+    def leadership(self):
+        """Returns a value that changes with every election."""
+        return [(group["leader"], group["term"]) for group in self.groups()]
+
+    def balanced_leaders(self):
+        """Returns the server that leads each group, or None if the rebalancer will still move a leadership."""
+        nodes = [group["leader"] for group in self.groups()]
+        if not nodes or None in nodes:
+            return None
+        leaders = [node - 1 for node in nodes]
+        if len(leaders) == 1:
+            return leaders if self.hosts[leaders[0]] == self.primary() else None
+        counts = [leaders.count(server) for server in range(3)]
+        return leaders if max(counts) - min(counts) <= 1 else None
+
+    def targets(self):
+        leaders = self.wait_until("balanced leaders", self.balanced_leaders)
+        servers = {self.name: leaders[0]}
+        if len(leaders) == 1:
+            servers[f"{self.name}, at a follower"] = (leaders[0] + 1) % 3
+        return [Target(name, self, self.hosts[server], self.port) for name, server in servers.items()]
+
+
+class Valkey(System):
+    def __init__(self, machines, name, port, flags, replicas=0, waitaof=False):
+        super().__init__(machines, name, port)
+        self.flags, self.replicas, self.waitaof = flags, replicas, waitaof
+
+    def start(self):
+        for server, machine in enumerate(self.machines.servers[: 1 + self.replicas]):
+            command = ["valkey-server", "valkey.conf", "--bind", machine.address, "--port", self.port, *self.flags]
+            # Sentinel stores a server's role in this file, so the role must not be on the command line.
+            settings = ['save ""', "protected-mode no", "repl-diskless-sync-delay 0"]
+            if server > 0:
+                settings.append(f"replicaof {self.hosts[0]} {self.port}")
+            files = {"valkey.conf": "\n".join(settings) + "\n"}
+            self.servers.append(machine.start(f"valkey-{self.port}", *command, files=files))
+            self.wait_until("the start", lambda server=server: self.query(server, "PING"))
+        self.wait_until("the replicas", lambda: self.replicates_from(0))
+
+    def replicates_from(self, primary):
+        """Returns whether all other servers are connected replicas of this one."""
+        expected = ["slave", self.hosts[primary], self.port, "connected"]
+        replicas = (server for server in range(len(self.servers)) if server != primary)
+        return all(self.query(server, "ROLE")[:4] == expected for server in replicas)
+
+    def leadership(self):
+        return None
+
+    def targets(self):
+        return [Target(self.name, self, self.hosts[0], self.port)]
+
+
+class ValkeyWithSentinel(Valkey):
+    sentinel_port = 16390
+    # After a split vote, the Sentinels wait twice this long. The default of three minutes would dominate the result.
+    FAILOVER_TIMEOUT_MS = 10_000
+
+    def __init__(self, machines, down_after_s):
+        super().__init__(machines, f"Valkey, Sentinel, down after {down_after_s} s", 16382, FSYNC_ALWAYS, replicas=2)
+        self.down_after_s = down_after_s
+
+    def start(self):
+        super().start()
+        for machine in self.machines.servers:
+            settings = [
+                f"bind {machine.address}",
+                f"port {self.sentinel_port}",
+                f"sentinel monitor {MASTER_NAME} {self.hosts[0]} {self.port} 2",
+                f"sentinel down-after-milliseconds {MASTER_NAME} {self.down_after_s * 1000}",
+                f"sentinel failover-timeout {MASTER_NAME} {self.FAILOVER_TIMEOUT_MS}",
+            ]
+            files = {"sentinel.conf": "\n".join(settings) + "\n"}
+            machine.start("sentinel", "valkey-server", "sentinel.conf", "--sentinel", files=files)
+        self.wait_until("the Sentinels", lambda: all(map(self.sentinel_knows_all, range(3))))
+
+    def sentinel_knows_all(self, server):
+        reply = self.query(server, "SENTINEL", "MASTER", MASTER_NAME, port=self.sentinel_port)
+        fields = dict(zip(reply[::2], reply[1::2]))
+        return fields["num-slaves"] == fields["num-other-sentinels"] == "2"
+
+    def replicated(self):
+        primary = self.primary()
+        return primary and self.replicates_from(self.hosts.index(primary))
+
+
+def baseline(machines):
+    return Valkey(machines, BASELINE, 16379, FSYNC_ALWAYS)
+
+
+RIVALS = {
+    "no-persistence": lambda machines: Valkey(machines, NO_PERSISTENCE, 16380, ()),
+    "waitaof": lambda machines: Valkey(machines, WAITAOF, 16381, FSYNC_ALWAYS, replicas=2, waitaof=True),
+}
+SENTINEL_RIVALS = {
+    "sentinel-5s": lambda machines: ValkeyWithSentinel(machines, 5),
+    "sentinel-1s": lambda machines: ValkeyWithSentinel(machines, 1),
+}
