@@ -5,7 +5,6 @@
 //! reports. [`store`] needs no server.
 
 mod driver;
-mod failover;
 mod http_baseline;
 mod load;
 mod ratios;
@@ -17,7 +16,6 @@ use std::io::Write;
 
 use clap::Parser;
 
-use crate::failover::FailoverArguments;
 use crate::http_baseline::ConstantArguments;
 use crate::load::arguments::LoadArguments;
 use crate::ratios::RatioArguments;
@@ -31,8 +29,6 @@ enum Arguments {
     Load(Box<LoadArguments>),
     /// Serve a constant response with bare axum, as an HTTP baseline.
     Constant(ConstantArguments),
-    /// Measure write downtime when the leader fails.
-    Failover(FailoverArguments),
     /// Compare systems, using the reports of one session.
     Ratios(RatioArguments),
     /// Benchmark the storage layer in process, without a cluster.
@@ -52,7 +48,6 @@ fn main() -> anyhow::Result<()> {
             Ok(std::io::stdout().lock().write_all(table.as_bytes())?)
         }
         Arguments::Constant(arguments) => http_baseline::run(&arguments),
-        Arguments::Failover(arguments) => failover::run(&arguments),
         Arguments::Load(load) => report::write(&load, &driver::run(&load)?),
         Arguments::Store { command, json } => store::run(command, json),
     }
