@@ -14,7 +14,7 @@ STEP_SECONDS_MAX = 25
 # A lease or lock of this length outlasts any step, so its expiry never explains why a step succeeded.
 LONG_MS = 60_000
 # A lease or lock of this length expires during a scenario, unless it is renewed.
-SHORT_MS = 1_500
+SHORT_MS = 3_000
 
 # The Rust client speaks HTTP, and the others RESP2 or RESP3.
 REQUEST = re.compile(rb"(?i)CACHE\.GET| HTTP/1\.1\r\n")
@@ -91,7 +91,7 @@ class Proxy:
         self.target = target
         self.requests = 0
         self.misses = 0
-        self.last_request = b""
+        self.sent = bytearray()
         self.silent = False
         self.writers = set()
         self.delay_next_reply = False
@@ -106,7 +106,7 @@ class Proxy:
 
         def on_request(data):
             self.requests += len(REQUEST.findall(data))
-            self.last_request = data
+            self.sent += data
             if self.delay_next_reply:
                 self.delay_next_reply = False
                 self.delayed[client] = bytearray()
@@ -267,7 +267,7 @@ class Driver:
         # A later request shows that the driver has processed those replies. Its own reply may be among the delayed.
         hit = self.get(probe)
         if self.proxy.delayed:
-            await until(lambda: probe.encode() in self.proxy.last_request, "the probe")
+            await until(lambda: probe.encode() in self.proxy.sent, "the probe")
         else:
             await hit
         return calls

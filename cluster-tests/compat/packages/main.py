@@ -10,10 +10,11 @@ import signal
 import sys
 import time
 import traceback
+import urllib.error
 import urllib.request
 from pathlib import Path
 
-from harness import HOST, Node, Origin, Scenario, Target, step
+from harness import HOST, STEP_SECONDS_MAX, Node, Origin, Scenario, Target, step
 from race import RACES, pipelined_renewals_do_not_undo_deletions
 from scenarios import FAILOVER_SCENARIOS, SCENARIOS
 
@@ -94,7 +95,16 @@ class Runner:
 
     def move_leaders_to_first_node(self):
         for group in http(self.nodes[0], "GET", "/v1/cluster")["groups"]:
-            http(self.nodes[0], "PUT", f"/v1/cluster/groups/{group['id']}/leader", {"node": 1})
+            deadline = time.monotonic() + STEP_SECONDS_MAX
+            while True:
+                try:
+                    http(self.nodes[0], "PUT", f"/v1/cluster/groups/{group['id']}/leader", {"node": 1})
+                    break
+                except urllib.error.HTTPError:
+                    # A transfer is refused until the node has caught up with the leader.
+                    if time.monotonic() > deadline:
+                        raise
+                    time.sleep(0.1)
 
     async def run_failover(self, targets):
         """Brings every failover scenario to the point at which it needs the kill, so that one kill serves all."""

@@ -561,7 +561,11 @@ async def wrong_type_does_not_fail_open(s):
     a = await s.driver()
     s.loads_return("value")
     await s.command("HSET", s.key, "field", "value")
-    await a.get(s.key, fail_open=True).raises("other")
+    call = a.get(s.key, fail_open=True)
+    if s.target.client == "rust":
+        equal(await call, {"field": "value"}, "the hash, which HTTP returns as JSON")
+    else:
+        await call.raises("other")
     s.expect_loads(0)
 
 
@@ -604,10 +608,10 @@ async def lock_waits_for_its_owner_and_has_a_higher_fence(s):
 async def lock_is_renewed_across_a_reconnection(s):
     a, b = await s.driver(timeout_ms=TIMEOUT_MS), await s.driver()
     name, key = lock_and_key(s)
-    lock = a.lock(name, ttl_ms=2 * SHORT_MS)
+    lock = a.lock(name, ttl_ms=SHORT_MS)
     await lock
     a.proxy.drop_connections()
-    await b.lock(name, wait_ms=4 * SHORT_MS).raises("lock-timeout")
+    await b.lock(name, wait_ms=2 * SHORT_MS).raises("lock-timeout")
     await write(s, a, lock, key, "renewed")
     await a.send("unlock", handle=lock.id)
 
@@ -644,7 +648,7 @@ async def former_owner_can_neither_write_nor_release(s):
 async def deleted_lock_is_signalled_and_not_taken_again(s):
     a = await s.driver()
     name, _ = lock_and_key(s)
-    lock = a.lock(name, ttl_ms=3 * SHORT_MS)
+    lock = a.lock(name, ttl_ms=2 * SHORT_MS)
     await lock
     await s.command("DEL", f"lock:{name}")
     await a.send("await_lost", handle=lock.id)
