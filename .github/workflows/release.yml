@@ -35,7 +35,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq procps python3 redis-tools systemd
+          apt-get install -y --no-install-recommends dpkg-dev iproute2 jq npm procps python3-venv redis-tools systemd
       - name: Check that the tag names this version
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
