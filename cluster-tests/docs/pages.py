@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote
 
 INTERPRETERS = {"sh": "bash -e", "bash": "bash -e", "python": "python3", "js": "node"}
-STANDALONE = ("setup", "cluster", "check background")
+STANDALONE = ("setup", "cluster", "packages", "check background")
 FLAGS = ("fails", "eventually", "background", "run", "numbers vary", "ids vary", "order varies")
 TOKEN = re.compile(r"^( *)(`{3,})(\w*)[^\n]*\n(.*?)^ *\2 *$|<!-- example:(.*?)-->", re.M | re.S)
 

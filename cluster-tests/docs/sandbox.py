@@ -125,6 +125,9 @@ class Page:
             _, output = self.start(step.line, command, {}, background=True)
             if not wait(lambda: re.search(r"\bready\b", read(output)), {}):
                 raise Failure(step.line, report(command, "the cluster did not start", "", read(output)))
+        elif step.kind == "packages":
+            installed = shlex.quote(os.environ["QUORATE_PACKAGES"])
+            self.check(step.line, f"PATH={installed}/python/bin:$PATH; ln -s {installed}/node/node_modules", "", {})
         elif step.kind == "check background":
             self.check_background()
         elif "skip" in options or missing:
@@ -147,6 +150,9 @@ def main():
     page = Page(directory, prepare(directory, binary))
     try:
         for step in pages.steps(path.read_text()):
+            if step.kind == "packages" and "QUORATE_PACKAGES" not in os.environ:
+                page.result["skipped"].append((step.line, "the rest of the page needs the client packages"))
+                break
             page.step(step)
         page.check_background()
     except Failure as failure:
