@@ -134,8 +134,8 @@ def performance(record):
     chart.section("Latency (lower is better)", latencies)
     return chart.svg(
         [
-            "Medians; each row has its own scale. Quorate has three nodes, and acknowledges a write when two have it "
-            "on disk.",
+            "Quorate has three nodes, and acknowledges a write when two have it on disk. Clients connect to a leader.",
+            "Values are medians, and each row has its own scale. A dash marks a combination that is not measured.",
             source(record),
         ]
     )

@@ -18,7 +18,7 @@ DEFAULT_FAULTS = ["kill", "pause", "partition"]
 SIGNALS = {"kill": "SIGKILL", "pause": "SIGSTOP", "stop": "SIGTERM"}
 WRITES_PER_SECOND = 500
 # A Quorate node that has just started does not vote for one lease duration, which would prolong the failover.
-BEFORE_FAULT_S = 1
+BEFORE_FAULT_S = 0.6
 AFTER_FAILOVER_S, AFTER_HEALING_S = 0.5, 1
 KEYS_PER_MGET = 1000
 

@@ -99,8 +99,9 @@ class Machines:
         with tarfile.open(fileobj=archive, mode="w", dereference=True) as tar:
             for destination, source in files.items():
                 tar.add(source, destination, filter=owned_by_root)
+        payload = archive.getvalue()
         for machine in self.all:
-            machine.call("unpack", archive.tell(), payload=archive.getbuffer())
+            machine.call("unpack", len(payload), payload=payload)
 
     def partition(self, machine, others):
         """Drops all packets between a machine and the others, in both directions."""
