@@ -218,7 +218,7 @@ impl FillLeases<'_> {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let renew = RenewFillLease { lease: key.fill_lease(), token, ttl_ms: ttl.as_millis() as u64 };
+        let renew = RenewFillLease::new(key.clone(), token, ttl.as_millis() as u64);
         let written = self.node.write(Command::RenewFillLease(renew), deadline).await?;
         match written.reply {
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Err(lease_ended().group(written.group)),

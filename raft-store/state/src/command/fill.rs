@@ -3,7 +3,6 @@
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::mutant;
-use serde::{Deserialize, Serialize};
 
 use super::{
     Access, Command, CommandCodec, CommandKind, Condition, Content, Delete, Expiry, Growth, LockValue,
@@ -117,22 +116,40 @@ impl CommandCodec for Fill {
 ///
 /// If the lease has ended, the command is rejected with [`Rejection::VersionMismatch`]. It therefore neither revives a
 /// revoked lease nor affects another client's.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewFillLease {
-    /// The key of the fill lease.
-    pub lease: Key,
-    /// The fill token.
-    pub token: u64,
-    /// The time to live from now on, in milliseconds of group time. 0 releases the lease.
-    pub ttl_ms: u64,
+    key: Key,
+    /// The key of the fill lease. It is not encoded.
+    lease: Key,
+    token: u64,
+    ttl_ms: u64,
+}
+
+impl RenewFillLease {
+    /// Returns the command that gives a key's fill lease `ttl_ms` of group time from now on. 0 releases the lease.
+    pub fn new(key: Key, token: u64, ttl_ms: u64) -> Self {
+        Self { lease: key.fill_lease(), key, token, ttl_ms }
+    }
+}
+
+impl CommandCodec for RenewFillLease {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_value(out, &(&self.key, self.token, self.ttl_ms));
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (key, token, ttl_ms) = input.value()?;
+        Ok(Self::new(key, token, ttl_ms))
+    }
 }
 
 impl CommandKind for RenewFillLease {
     const TAG: u8 = 123;
     const NAME: &str = "renew-fill-lease";
 
+    /// A prepared renewal must lock the key too. Otherwise a write could revoke the lease, and the commit would restore it.
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
-        [Some((&self.lease, Access::Writes)), None]
+        [Some((&self.key, Access::Writes)), Some((&self.lease, Access::Writes))]
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
@@ -200,7 +217,7 @@ mod tests {
     }
 
     fn renew(token: u64, ttl_ms: u64) -> Command {
-        Command::RenewFillLease(RenewFillLease { lease: key().fill_lease(), token, ttl_ms })
+        Command::RenewFillLease(RenewFillLease::new(key(), token, ttl_ms))
     }
 
     fn invalidate_red() -> Command {
@@ -272,6 +289,24 @@ mod tests {
         }
         apply(&mut map, invalidate_red());
         assert_eq!(presence(&map), [false, false]);
+    }
+
+    #[test]
+    fn nothing_revokes_a_lease_that_a_prepared_transaction_writes() {
+        let prefix = vec![Invalidation::Prefix(0, "k".into())];
+        let prefix = Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: prefix });
+        for (is_renewal, revoke) in [(true, delete(&key())), (true, prefix), (false, invalidate_red())] {
+            let mut map = TtlMap::owning_all();
+            let token = lease(&mut map);
+            let txn =
+                Txn::new(Vec::new(), vec![if is_renewal { renew(token, 500) } else { absent(Some(token)) }]);
+            apply(&mut map, Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) }));
+            assert_eq!(apply(&mut map, revoke.clone()), Reply::Rejected(Rejection::Locked), "{revoke:?}");
+            apply(&mut map, Command::Finish(Finish { id: TxnId(1), commits: true }));
+            assert_eq!(presence(&map), [false, true]);
+            apply(&mut map, revoke);
+            assert_eq!(presence(&map), [false, false]);
+        }
     }
 
     #[test]

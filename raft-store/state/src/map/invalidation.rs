@@ -224,7 +224,7 @@ fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Tr
     let has =
         |tags: Option<&Tags>, tag: &[u8]| tags.is_some_and(|tags| tags.iter().any(|other| other == tag));
     txns.locked_keys().any(|(key, change): (&Key, _)| match invalidation {
-        _ if key.namespace() != invalidation.namespace() => false,
+        _ if key.namespace() & !FILL_LEASES != invalidation.namespace() => false,
         Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
         Invalidation::Tag(_, tag) => {
             let stored = keyspace.stored(KeyLocation::of(key));

@@ -164,11 +164,7 @@ fn release(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn renew_for(context: &Context, name: &Bytes, token: &Bytes, ttl_ms: u64) -> PlanResult {
-    let renew = RenewFillLease {
-        lease: key(context, name)?.fill_lease(),
-        token: integer_in(token, 0..=u64::MAX)?,
-        ttl_ms,
-    };
+    let renew = RenewFillLease::new(key(context, name)?, integer_in(token, 0..=u64::MAX)?, ttl_ms);
     Ok(write_one(Command::RenewFillLease(renew), |reply| match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::flag(true),
         Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::flag(false),
