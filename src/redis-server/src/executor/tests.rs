@@ -20,6 +20,8 @@ async fn start_node(data_dir: &std::path::Path) -> (ClusterNode, Resp) {
         data_dir: data_dir.to_owned(),
         peer: any_port,
         bootstrap_expect: 1,
+        // On a busy machine requests become slow, and their entries in the slow log would be counted.
+        slow_log: 0,
         ..Config::default()
     };
     let node = ClusterNode::start(config.clone(), any_port).await.unwrap();
