@@ -26,7 +26,11 @@ async function connectNodeRedis() {
   const { createClient, createCluster, createSentinel } = await import("redis");
   const client = {
     standalone: () => createClient({ socket: nodes[0] }),
-    cluster: () => createCluster({ rootNodes: nodes.map((socket) => ({ socket })) }),
+    // As the guide advises. By default, this client keeps routing to a dead node for 5 s, and leases expire meanwhile.
+    cluster: () => createCluster({
+      rootNodes: nodes.map((socket) => ({ socket })),
+      topologyRefreshOnReconnectionAttemptStrategy: 100,
+    }),
     sentinel: () => createSentinel({ name: config.service, sentinelRootNodes: nodes }),
   }[config.mode]();
   // The driver must also become ready if the cache is unreachable, while the client keeps trying to connect.
