@@ -176,7 +176,7 @@ pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// out, and its group is unavailable meanwhile.
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the rebalancer leaves a group's replicas in place after a failed replica move.
+/// How long the rebalancer leaves a group's replicas in place after a replica move was refused.
 pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Groups with fewer operations than this in a [`HISTORY_PERIOD`], on average, count as equally busy.

@@ -20,6 +20,7 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use quorate_node::storage::Storage;
 use quorate_state::map::SlotSpan;
 use quorate_util::clock::{boot_ms, wall_ms};
+use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
@@ -112,7 +113,7 @@ impl Rebalancer {
             balanced = Balanced::of(&metadata, &placement);
             pause = self.rebalance_once(&metadata, placement).await.unwrap_or_else(|error| {
                 tracing::info!(%error, "rebalancing failed; pausing before the next attempt");
-                REBALANCE_PAUSE
+                if would_recur(&error) { REBALANCE_PAUSE } else { REBALANCE_INTERVAL }
             });
         }
     }
@@ -554,11 +555,18 @@ fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
     conflict(format!("the rebalancer would undo {change}: {reason}. {remedies}"))
 }
 
-/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`].
+/// Returns whether an immediate retry would meet the same error. One that a change of leader causes would not: the
+/// operation is then refused for a moment, or its outcome is unknown.
+fn would_recur(error: &Error) -> bool {
+    !is_transient(error) && error.outcome != Some(Outcome::Unknown)
+}
+
+/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. One whose node has
+/// stopped has no error.
 fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
     metadata.operations.iter().filter(move |operation| {
         let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
-        operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
+        operation.error.as_ref().is_some_and(would_recur) && operation.reason.is_some() && is_recent
     })
 }
 
@@ -587,10 +595,8 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;
     }
-    // A move that met a change of leader can be repeated at once.
-    let failures =
-        recent_failures(metadata, now_ms).filter(|failed| !failed.error.as_ref().is_some_and(is_transient));
-    let mut stuck: BTreeSet<GroupId> = failures.filter_map(|failed| failed.group).collect();
+    let mut stuck: BTreeSet<GroupId> =
+        recent_failures(metadata, now_ms).filter_map(|failed| failed.group).collect();
     let moves_slots = metadata.running().next().is_some();
     if moves_slots {
         // Groups without slots are being added or removed.
@@ -696,7 +702,12 @@ mod tests {
             Operation { reason: Some(MORE_NODES.to_owned()), ..new_operation(1, "add-groups", None, None) };
         metadata.record(growth.clone());
         assert!(!may_add_groups(&metadata, 100_000));
-        metadata.record(Operation { state: OperationState::Failed, updated_ms: 99_000, ..growth });
+        metadata.record(Operation {
+            state: OperationState::Failed,
+            error: Some(conflict("failed")),
+            updated_ms: 99_000,
+            ..growth
+        });
         assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
         metadata.slot_migration_paused = true;
         assert!(!may_add_groups(&metadata, 200_000));
@@ -726,6 +737,7 @@ mod tests {
         let failed = |updated_ms| Operation {
             state: OperationState::Failed,
             reason: Some(String::new()),
+            error: Some(conflict("failed")),
             updated_ms,
             ..new_operation(1, "add-voter", Some(1), Some(4))
         };
@@ -743,6 +755,13 @@ mod tests {
             ..new_operation(1, "add-voter", Some(1), Some(4))
         };
         assert_eq!(next_group(&[failed(ErrorKind::NoLeader)], NodeTrust::Lost), Some(1));
+        // The leader was killed, or it was deposed after it had proposed the change.
+        for error in [None, Some(Error::unknown(ErrorKind::Internal, "failed"))] {
+            assert_eq!(
+                next_group(&[Operation { error, ..failed(ErrorKind::NoLeader) }], NodeTrust::Lost),
+                Some(1)
+            );
+        }
         assert_eq!(next_group(&[failed(ErrorKind::Timeout)], NodeTrust::Lost), Some(2));
     }
 }

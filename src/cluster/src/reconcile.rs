@@ -71,6 +71,7 @@ impl Reconciler {
                 self.assign_slots(metadata).await;
                 self.migration.correct_table(metadata).await;
                 self.membership.correct_replicas(metadata).await;
+                self.membership.remove_abandoned_learners(metadata).await;
             }
             self.replica_gc.retire_removed(metadata).await;
             self.set_ttl_policies(metadata).await;

@@ -29,11 +29,14 @@ use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_gro
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_state::command::Condition;
+use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, timeout};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, GroupChange};
-use crate::limits::{CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_POLL, TRANSFER_REPORT_INTERVAL};
+use crate::limits::{
+    CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED, OPERATION_POLL, TRANSFER_REPORT_INTERVAL,
+};
 use crate::operations::Operations;
 
 impl GroupChange {
@@ -259,6 +262,28 @@ impl Membership {
         .await;
     }
 
+    /// Removes the learners that an interrupted addition has left in the groups that this node leads. They would receive
+    /// the log and keep a copy of the data for ever.
+    pub(crate) async fn remove_abandoned_learners(&self, metadata: &ClusterMetadata) {
+        for group in self.storage.data_groups().filter(|group| group.leads()) {
+            if abandoned_learner(metadata, &group).is_some() {
+                let removed = timeout(ADMIN_RPC_TIMEOUT, self.remove_abandoned_learner(&group)).await;
+                tracing::debug!(group = group.id(), ?removed, "abandoned learner checked");
+            }
+        }
+    }
+
+    async fn remove_abandoned_learner(&self, group: &Arc<Group>) -> Result<()> {
+        // With the lock, no addition starts on this node. One on an earlier leader is recorded in the latest metadata.
+        let Some(_changing) = self.changing.try_lock(group.id()) else { return Ok(()) };
+        let (metadata, _) = self.metadata.read_as_leader(group).await?;
+        let Some(node) = abandoned_learner(&metadata, group) else { return Ok(()) };
+        tracing::info!(group = group.id(), node, "removing a learner whose addition was interrupted");
+        group.members().remove_learner(node).await.map_err(|error| change_error(group.id(), error))?;
+        self.admin.notify_removed(node, group.id()).await;
+        Ok(())
+    }
+
     async fn record_replicas(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership. The membership is then at least as new as the
         // metadata, so the compare-and-set cannot undo a later change.
@@ -432,6 +457,20 @@ fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeI
         replicas.extend(group.status().summary().learners.into_iter().filter(|node| named.contains(node)));
     }
     (*named != replicas).then_some(replicas)
+}
+
+/// Returns a learner that the metadata does not list and that nothing is adding. It stays for [`OPERATION_ABANDONED`] after
+/// the last operation on it, so that a repeated addition need not send the data again.
+fn abandoned_learner(metadata: &ClusterMetadata, group: &Group) -> Option<NodeId> {
+    let named = metadata.groups.get(&group.id()).filter(|_| !metadata.is_adding_replica(group.id()))?;
+    let is_recent = |operation: &Operation| {
+        u128::from(wall_ms().abs_diff(operation.updated_ms)) < OPERATION_ABANDONED.as_millis()
+    };
+    group.status().summary().learners.into_iter().find(|&node| {
+        let is_own =
+            |operation: &&Operation| (operation.group, operation.node) == (Some(group.id()), Some(node));
+        !named.contains(&node) && !metadata.operations.iter().filter(is_own).any(is_recent)
+    })
 }
 
 /// Fails if removing a node would cost the group its quorum, according to the leader's view. The check is

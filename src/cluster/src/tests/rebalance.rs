@@ -80,6 +80,27 @@ async fn change_of_one_voter_is_one_log_entry() {
     assert_eq!(replica.status().view(false).log_last, Some(before + 1));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn learner_of_an_interrupted_addition_is_removed_but_a_requested_one_stays() {
+    let mut cluster = TestCluster::with(|config| config.groups = 1).await;
+    let (requested, abandoned) = (cluster.join("").await, cluster.join("").await);
+    let node = cluster.at(cluster.leader(1).await);
+    node.membership().await_change(1, GroupChange::AddLearner(requested)).await.unwrap();
+    let replica = node.control.storage.replicas.get(1).unwrap();
+    let changing = loop {
+        match node.membership().try_lock(1) {
+            Some(changing) => break changing,
+            None => tokio::task::yield_now().await,
+        }
+    };
+    replica.members().add_learner(abandoned).await.unwrap();
+    // The operations have left the history, so that the test need not wait until they are old.
+    node.control.metadata.modify(|metadata| metadata.operations.clear()).await.unwrap();
+    drop(changing);
+    until("the abandoned learner is gone", || replica.status().summary().learners == [requested]).await;
+    until("its replica is deleted", || cluster.at(abandoned).control.storage.replicas.get(1).is_none()).await;
+}
+
 /// Simulates a leader failing between a membership change and its metadata update.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn wrong_replica_sets_in_the_metadata_are_corrected() {
