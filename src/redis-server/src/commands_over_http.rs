@@ -24,7 +24,7 @@ use crate::session::{ListenerKind, Session};
 use crate::{Resp, RespShared, command_table, executor, scripting};
 
 const EVICTED: &str =
-    "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
+    "The replies were dropped because client buffers exceed --client-memory-max; request less data";
 
 impl RedisCommands for Resp {
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
@@ -68,13 +68,14 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
         return vec![json!({ "error": error })];
     }
     let count = commands.len();
+    let code = if commands.iter().all(only_reads) { "OOM" } else { "UNKNOWN" };
     if is_transaction {
         let command = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
         commands.insert(0, command("MULTI"));
         commands.push(command("EXEC"));
     }
     let Some(out) = execute(shared, caller, &commands).await else {
-        return vec![json!({ "error": EVICTED }); if is_transaction { 1 } else { count }];
+        return vec![json!({ "error": format!("{code} {EVICTED}") }); if is_transaction { 1 } else { count }];
     };
     let is_heavy = out.len() > HEAVY_READ_BYTES;
     blocking::compute_if(is_heavy, move || to_json(&out, count, is_transaction, base64)).await
@@ -90,6 +91,11 @@ fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> 
     let queued: Vec<Json> = (0..=count).map(|_| reader.result()).collect();
     let error = queued.into_iter().find(|reply| reply.get("error").is_some());
     error.map_or_else(|| reader.results(), |error| vec![error])
+}
+
+/// Returns whether a command certainly changes nothing, so that its outcome is known even without its reply.
+fn only_reads(frame: &Frame) -> bool {
+    command_table::find(&frame[0]).is_some_and(|entry| entry.spec.flags.contains(&"readonly"))
 }
 
 /// Returns the error for a command whose replies could not be parsed back, or `None` if it is allowed.

@@ -185,6 +185,21 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dropped_reply_over_http_has_an_unknown_outcome_only_for_a_write() {
+    let cluster = Cluster::single_with(|config| config.client_memory_max = 3 << 20).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for _ in 0..8 {
+        redis.call(&format!("APPEND large {}", "v".repeat(VALUE_BYTES))).await;
+    }
+    for (command, status, code) in [("GET", 400, "OOM "), ("GETDEL", 500, "UNKNOWN ")] {
+        let response =
+            cluster.client(0).send("POST", "/v1/redis", &[], format!(r#"["{command}","large"]"#)).await;
+        assert!(response.json(status)["error"].as_str().unwrap().starts_with(code), "{command}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_large_reads_wait_for_evicted_clients() {
     let (server, mut redis) = node().await;
     assert_eq!(redis.call(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");
