@@ -31,6 +31,8 @@ pub(crate) struct CommandEntry {
     pub(crate) kind: CommandKind,
     /// The result of [`Spec::writes`], which searches the flags.
     pub(crate) writes: bool,
+    /// Whether an argument may be the number of a database.
+    pub(crate) names_database: bool,
     is_cheap: bool,
 }
 
@@ -45,7 +47,9 @@ impl CommandEntry {
         let is_cheap = matches!(kind, CommandKind::Data(_))
             && spec.group != "bitmap"
             && (spec.flags.contains(&"fast") || spec.has(Property::RangeRead));
-        Self { spec, row, kind, writes: spec.writes(), is_cheap }
+        let names_database = matches!(kind, CommandKind::Server(ServerCommand::Select))
+            || spec.has(Property::WritesOtherDatabase);
+        Self { spec, row, kind, writes: spec.writes(), names_database, is_cheap }
     }
 }
 

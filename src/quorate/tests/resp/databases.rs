@@ -144,11 +144,21 @@ async fn named_namespace_is_selected_by_its_number() {
 async fn new_database_can_be_selected_through_every_node_immediately() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
-    for database in 1024..1034_usize {
-        let mut redis = Redis::connect(cluster.servers[1 + database % 2].resp).await;
+    for database in 1024..1064_usize {
+        let mut redis = Redis::connect(cluster.servers[1 + database / 4 % 2].resp).await;
+        expect(&mut redis, &[("SET a 1", "+OK")]).await;
+        if database % 4 == 1 {
+            expect(&mut redis, &[("MULTI", "+OK")]).await;
+        }
         let path = format!("/v1/namespaces/n{database}");
         assert_eq!(client.patch(&path, "{}").await.json(200)["db"], database);
-        assert_eq!(redis.call(&format!("SELECT {database}")).await, "+OK");
+        let select = format!("SELECT {database}");
+        match database % 4 {
+            0 => expect(&mut redis, &[(&select, "+OK")]).await,
+            1 => expect(&mut redis, &[(&select, "+QUEUED"), ("EXEC", "[+OK]")]).await,
+            2 => expect(&mut redis, &[(&format!("MOVE a {database}"), ":1")]).await,
+            _ => expect(&mut redis, &[(&format!("COPY a b DB {database}"), ":1")]).await,
+        }
         expect(&mut redis, &[("SET a 1", "+OK"), ("SELECT 2000", "-ERR DB index is out of range")]).await;
     }
     cluster.stop().await;

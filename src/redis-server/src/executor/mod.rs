@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use quorate_auth::{Caller, Denied};
 use quorate_base::blocking;
 use quorate_base::key::Key;
@@ -177,12 +178,10 @@ impl Executor<'_> {
     /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of data commands
     /// is boxed, because this future is part of every connection.
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
-        if frames[at][0].eq_ignore_ascii_case(b"select") {
-            Box::pin(self.catch_up_for_select(&frames[at])).await;
-        }
         let has_loader = self.node.read_through().has_loader(self.context.namespace);
         if has_loader && self.session.queue.is_none() {
-            match Box::pin(self.load_missing(&frames[at..])).await {
+            // As a trait object, because the compiler's check for `Send` would exceed its recursion limit.
+            match self.load_missing(&frames[at..]).boxed().await {
                 Ok(loaded) => frames = &frames[..at + loaded],
                 Err(error) => {
                     self.send_reply(error, true, out).await;
@@ -203,6 +202,9 @@ impl Executor<'_> {
                 || entry.is_some_and(|entry| entry.spec.has(Property::SlowToPlan))
             {
                 time_slice.yield_if_exhausted().await;
+            }
+            if entry.is_some_and(|entry| entry.names_database) {
+                Box::pin(self.catch_up_to_databases(frame)).await;
             }
             run.is_next_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join

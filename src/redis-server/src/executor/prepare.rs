@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_auth::Denied;
 use quorate_base::key::NamespaceId;
+use quorate_commands::commands::args::small_integer;
 use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan, WaitPlan};
@@ -39,18 +40,16 @@ pub(super) enum Alone {
 }
 
 impl Executor<'_> {
-    /// Lets this node's cluster metadata catch up if a `SELECT` names a database that the node does not know yet.
-    /// Outside a transaction, such a `SELECT` is always the first command of its run.
-    pub(super) async fn catch_up_for_select(&mut self, frame: &Frame) {
-        if self.session.queue.is_some()
-            || self.session.listener_kind == ListenerKind::Cluster
-            || self.caller.is_err()
-        {
+    /// Lets this node's cluster metadata catch up if a command names a database that the node does not know yet. A key
+    /// that looks like such a number only costs a read of the metadata.
+    pub(super) async fn catch_up_to_databases(&mut self, frame: &Frame) {
+        if self.session.listener_kind == ListenerKind::Cluster || self.caller.is_err() {
             return;
         }
-        let unlimited = Context { databases: NamespaceId::MAX, ..self.context };
-        let Ok(database) = databases::parse_select(&unlimited, &frame[1..]) else { return };
-        if database >= self.context.databases {
+        let numbers = frame[1..]
+            .iter()
+            .filter_map(|argument| NamespaceId::try_from(small_integer(argument).ok()?).ok());
+        if let Some(database) = numbers.filter(|number| *number >= self.context.databases).next_back() {
             self.node.namespaces().catch_up_to_database(database, self.deadline).await;
             self.context.databases = self.node.namespaces().databases();
         }
