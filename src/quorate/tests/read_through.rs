@@ -62,6 +62,27 @@ async fn uncacheable_responses_are_served_but_not_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn full_namespace_that_fails_open_serves_every_read_from_the_origin() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let settings = json!({ "keys_max": 3, "eviction": "none", "loader": { "fail_open": true } });
+    cluster.client(0).patch("/v1/namespaces/default", &settings.to_string()).await.json(200);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for key in ["a", "b", "c"] {
+        // The limit takes effect in the background.
+        let number = AtomicUsize::new(0);
+        eventually("the key's group is full", async || {
+            let set = format!("set {{{key}}}{} v", number.fetch_add(1, SeqCst));
+            Redis::connect(cluster.servers[0].resp).await.call(&set).await.starts_with("-OOM").then_some(())
+        })
+        .await;
+    }
+    for round in 1..=3 {
+        let reply = redis.call("mget a b c").await;
+        assert_eq!((reply.matches('"').count(), requests.load(SeqCst)), (6, 3 * round), "{reply}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_owner_renews_or_releases_a_fill_lease() {
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

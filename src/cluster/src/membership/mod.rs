@@ -263,7 +263,7 @@ impl Membership {
     }
 
     /// Removes the learners that an interrupted addition has left in the groups that this node leads. They would receive
-    /// the log and keep a copy of the data for ever.
+    /// the log and keep a copy of the data forever.
     pub(crate) async fn remove_abandoned_learners(&self, metadata: &ClusterMetadata) {
         for group in self.storage.data_groups().filter(|group| group.leads()) {
             if abandoned_learner(metadata, &group).is_some() {

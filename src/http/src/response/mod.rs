@@ -259,6 +259,8 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> Hea
     headers.insert(header::ETAG, etag::from_version(entry.version));
     insert_fill_token(&mut headers, lease);
     let status = match remaining_ms(entry.deadline, read.time_ms) {
+        // Only a value that came from the origin and was not stored has no version.
+        _ if entry.version == 0 => HeaderValue::from_static("quorate; fwd=miss"),
         Some(left_ms) => ascii(format!("quorate; hit; ttl={}", left_ms / 1000)),
         None => HeaderValue::from_static("quorate; hit"),
     };

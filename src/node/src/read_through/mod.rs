@@ -28,14 +28,14 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::metrics::Scrape;
 use quorate_common::namespace::LoaderSettings;
-use quorate_state::command::{Condition, Content, Set, Tags};
+use quorate_state::command::{Condition, Content, Reply, Set, Tags};
 use quorate_state::map::{Entry, ValuePart};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{CONCURRENT_LOADS_MAX, FAIL_OPEN_AFTER, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk};
+use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk, WriteOk};
 
 /// The result of loading one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -303,6 +303,13 @@ impl ReadThrough<'_> {
                     .await
             }
         };
+        if !matches!(written, Ok(WriteOk { reply: Reply::Written(_), .. })) {
+            // A value that does not fit leaves its lease in place. The reader need not wait for an unavailable group again.
+            let (node, key, deadline) = (self.node.clone(), key.clone(), Instant::now() + LOAD_WRITE_WITHIN);
+            tokio::spawn(
+                async move { node.fill_leases().renew(&key, token, Duration::ZERO, deadline).await },
+            );
+        }
         match written {
             Err(error) if loader.bypasses(&error) => Ok(LoadedKey::Bypassed(value)),
             // After a version mismatch, the next read sees the newer state of the key.

@@ -256,6 +256,7 @@ impl Executor<'_> {
                 if route == Route::Shared
                     && (reads.len() == 1
                         || !run.writes.is_empty()
+                        || self.has_bypassed()
                         || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
             {
                 run.is_read_only |= !run.is_next_loggable;
