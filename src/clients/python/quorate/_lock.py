@@ -1,6 +1,8 @@
 import math
+import threading
 import uuid
 from time import monotonic
+from typing import Any
 
 from ._errors import CacheUnavailable, LockLost, LockTimeout
 from ._options import Duration, Settings, milliseconds
@@ -28,6 +30,7 @@ class BaseLock:
         self._release_command = ("LOCK.RELEASE", name, owner)
         # The TTL is counted from when a request was sent, which is never later than the server counts it.
         self._expires_at = -math.inf
+        self._unused = threading.Lock()
         self._stopped = runtime.event()
         self._renewal_ended = runtime.event()
 
@@ -41,15 +44,15 @@ class BaseLock:
         return LockLost(f"the lock {self.name!r} has expired or has a new owner: stop the work that it protects")
 
     async def _acquire(self) -> None:
-        if hasattr(self, "fence"):
-            raise RuntimeError(f"this object has already acquired {self.name!r}: call lock() for each `with` block")
+        if not self._unused.acquire(blocking=False):  # Both blocks would be the same owner.
+            raise RuntimeError(f"this lock object for {self.name!r} has been used: call lock() for each `with` block")
         deadline = monotonic() + self._wait
         try:
             while True:
                 sent_at = monotonic()
                 # Waiting counts against the TTL here, so it lasts no longer than the interval between renewals.
                 wait_ms = math.ceil(min(deadline - sent_at, self._runtime.block_seconds, self._ttl / 3) * 1000)
-                reply = await self._runtime.send(*self._acquire_command, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
+                reply = await self._runtime.shield(self._attempt(wait_ms))
                 if isinstance(reply, int):
                     break
                 if isinstance(reply, CacheUnavailable) and monotonic() < deadline:
@@ -57,6 +60,7 @@ class BaseLock:
                 elif reply is not None or monotonic() >= deadline:
                     raise reply or LockTimeout(f"the lock {self.name!r} still has an owner after {self._wait:g} s")
         except BaseException as error:
+            self._stopped.set()
             if not isinstance(error, LockTimeout):  # The lock may have been granted without a reply.
                 self._runtime.spawn(self._runtime.send(*self._release_command))
             raise
@@ -64,6 +68,12 @@ class BaseLock:
         self._expires_at = sent_at + self._ttl
         self._runtime.spawn(self._renew(sent_at + self._ttl / 3))
         self._runtime.spawn(self._watch_expiry())
+
+    async def _attempt(self, wait_ms: int) -> Any:
+        reply = await self._runtime.send(*self._acquire_command, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
+        if self._stopped.is_set():  # The caller was cancelled, but the server went on waiting for the lock.
+            await self._runtime.send(*self._release_command)
+        return reply
 
     async def _renew(self, due: float) -> None:
         try:

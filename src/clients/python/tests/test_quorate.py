@@ -224,6 +224,37 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
         async with self.cache.lock(self.key, wait=0):
             pass
 
+    async def test_lock_object_admits_one_block(self):
+        lock = self.cache.lock(self.key)
+        first, second = await asyncio.gather(lock.__aenter__(), lock.__aenter__(), return_exceptions=True)
+        await first.__aexit__(None)
+        self.assertIsInstance(second, RuntimeError)
+
+    async def test_cancelled_waiter_does_not_keep_the_lock(self):
+        sent = asyncio.Event()
+        execute = self.client.execute_command
+
+        async def delay_attempt(*command, **options):
+            """Lets the attempt reach the server after the cancellation, as one that waits there does."""
+            if command[0] != "LOCK.ACQUIRE" or sent.is_set():
+                reply = await execute(*command, **options)
+                self.finish.set()
+                return reply
+            sent.set()
+            await self.finish.wait()
+            reply = await execute(*command, **options)
+            granted.set()
+            return reply
+
+        granted = asyncio.Event()
+        self.client.execute_command = delay_attempt
+        waiter = asyncio.create_task(self.cache.lock(self.key, ttl=LEASE_SECONDS).__aenter__())
+        await asyncio.wait_for(sent.wait(), DEADLINE_SECONDS)
+        waiter.cancel()
+        await asyncio.wait_for(granted.wait(), DEADLINE_SECONDS)
+        async with self.cache.lock(self.key, wait=DEADLINE_SECONDS):
+            pass
+
     async def test_silent_server_is_unavailable_after_the_timeout(self):
         writers = []
         async with await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1") as server:
