@@ -441,6 +441,16 @@ async def batch_loads_its_missing_keys_in_one_call(s):
 
 
 @scenario
+async def large_batch_is_loaded_in_parts(s):
+    a = await s.driver(lease_ms=LONG_MS)
+    keys = [s.name(index) for index in range(501)]
+    s.loader = lambda load: load.returns_many({key: 1 for key in load.keys})
+    equal(len(await a.get_many(keys)), len(keys), "the number of values")
+    equal([len(load.keys) for load in s.loads], [500, 1], "the sizes of the loads")
+    equal(await s.command("EXISTS", *keys), len(keys), "the number of stored keys")
+
+
+@scenario
 async def batch_stores_its_keys_before_it_waits_for_others(s):
     a, b = await s.driver(), await s.driver()
     own, shared = s.name("own"), s.name("shared")

@@ -16,6 +16,8 @@ export interface Lock {
 }
 
 const LEASE_MAX_MS = 60_000;
+/** Acquiring more leases at once could take longer than they last. */
+const BATCH_KEYS_MAX = 500;
 const json: Serializer = { dumps: (value) => JSON.stringify(value), loads: (data) => JSON.parse(data.toString()) };
 
 type Awaitable<T> = T | PromiseLike<T>;
@@ -72,8 +74,8 @@ export class Cache {
   }
 
   /**
-   * Returns the values of the keys that are not absent, in the order of `keys`. One call of the loader gets all keys
-   * that nobody else is loading. A key that the loader leaves out is absent.
+   * Returns the values of the keys that are not absent, in the order of `keys`. One call of the loader gets up to 500
+   * keys that no other caller is loading. A key that the loader leaves out is absent.
    */
   async getOrLoadMany<T>(
     keys: string | Iterable<string>,
@@ -84,8 +86,8 @@ export class Cache {
     const call = settings(options, this.#defaults);
     const { tags = [] } = options;
     const tagsOf = (key: string) => list("tag", typeof tags === "function" ? tags(key) : tags);
-    const wanted = list("key", keys).map((key) => ({ key, tags: tagsOf(key) }));
-    const values = new Map<string, unknown>(wanted.map(({ key }) => [key, null]));
+    const requested = list("key", keys).map((key) => ({ key, tags: tagsOf(key) }));
+    const values = new Map<string, unknown>(requested.map(({ key }) => [key, null]));
     const misses = new Map<string, Miss>();
     const busy: Miss[] = [];
     const read = async (miss: Miss) => {
@@ -95,13 +97,17 @@ export class Cache {
       else if (mustWait(reply)) busy.push(miss);
       else values.set(miss.key, this.#decode(reply[0]));
     };
-    const failure = (await Promise.allSettled(wanted.map(read))).find((result) => result.status === "rejected");
-    if (failure) {
-      for (const { lease } of misses.values()) void lease?.release();
-      throw failure.reason;
+    for (let start = 0; start < requested.length; start += BATCH_KEYS_MAX) {
+      const part = requested.slice(start, start + BATCH_KEYS_MAX);
+      const failure = (await Promise.allSettled(part.map(read))).find((result) => result.status === "rejected");
+      const missing = part.flatMap(({ key }) => misses.get(key) ?? []);
+      if (failure) {
+        for (const { lease } of missing) void lease?.release();
+        throw failure.reason;
+      }
+      if (missing.length === 0) continue;
+      for (const [key, value] of await this.#load(missing, loader, call)) values.set(key, value);
     }
-    const missing = wanted.flatMap(({ key }) => misses.get(key) ?? []);
-    if (missing.length > 0) for (const [key, value] of await this.#load(missing, loader, call)) values.set(key, value);
     // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock.
     await Promise.all(busy.map(async (miss) => values.set(miss.key, await this.#get(miss, loader, call))));
     return new Map([...values].filter(([, value]) => value !== null)) as Map<string, NonNullable<T>>;

@@ -15,6 +15,7 @@ from ._runtime import Command, Runtime
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_BATCH_KEYS_MAX = 500  # Acquiring more leases could take longer than they last.
 
 
 class Lock(BaseLock):
@@ -64,8 +65,10 @@ class Cache:
         keys = strings("key", keys)
         common = [] if callable(tags) else strings("tag", tags)
         tags_of = tags if callable(tags) else lambda _: common
-        read = Read(self._runtime, self._settings(**options), loader, tags_of)
-        values = await read.resolve(await read.request(keys))
+        values: dict[str, Any] = {}
+        for start in range(0, len(keys), _BATCH_KEYS_MAX):
+            read = Read(self._runtime, self._settings(**options), loader, tags_of)
+            values |= await read.resolve(await read.request(keys[start : start + _BATCH_KEYS_MAX]))
         return {key: values[key] for key in keys if values[key] is not None}
 
     def cached(

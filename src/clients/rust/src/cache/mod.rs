@@ -23,6 +23,8 @@ use crate::{Client, ClientError, Put, WAIT_DIVISOR, after};
 
 /// The number of requests that one batch has in flight.
 const BATCH_REQUESTS_MAX: usize = 32;
+/// The number of keys in one call of a loader. Acquiring more leases could take longer than they last.
+const BATCH_KEYS_MAX: usize = 500;
 /// How long an absence is cached if neither its TTL nor that of values is set.
 const ABSENT_TTL: Duration = Duration::from_secs(60);
 
@@ -216,7 +218,8 @@ impl<S> Cache<S> {
     }
 
     /// Like [`Self::get_or_load`] for several keys. `load` gets the missing keys, and both it and the result leave out those
-    /// that the origin does not have. It is called again only for keys whose load another caller has given up.
+    /// that the origin does not have. It is called once for every 500 keys, and again for those whose load another caller
+    /// has given up.
     ///
     /// # Errors
     /// See [`LoadError`].
@@ -231,13 +234,16 @@ impl<S> Cache<S> {
         F: Future<Output = Result<BTreeMap<String, T>, E>>,
     {
         let mut unread: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let (mut found, mut awaited, mut until) = (BTreeMap::new(), None, None);
+        let (mut found, mut busy, mut awaited, mut until) = (BTreeMap::new(), BTreeSet::new(), None, None);
         loop {
             let read = |key: String| async move {
                 let lookup = self.look_up(&key, Duration::ZERO).await;
                 (key, lookup)
             };
-            let reads = stream::iter(std::mem::take(&mut unread)).map(read);
+            let keys: Vec<_> = std::iter::from_fn(|| unread.pop_first())
+                .take(BATCH_KEYS_MAX - usize::from(awaited.is_some()))
+                .collect();
+            let reads = stream::iter(keys).map(read);
             let lookups: Vec<_> = reads.buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
             let mut loads = Vec::new();
             for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
@@ -246,7 +252,7 @@ impl<S> Cache<S> {
                     Ok(Lookup::Granted(lease, cached)) => {
                         loads.push(Load { key, lease: Some(lease), cached })
                     }
-                    Ok(Lookup::Busy) => drop(unread.insert(key)),
+                    Ok(Lookup::Busy) => drop(busy.insert(key)),
                     Err(error) if !error.is_unavailable() => return Err(LoadError::Client(error)),
                     Err(_) if self.options.fail_open => loads.push(Load { key, lease: None, cached: None }),
                     Err(error) => return Err(LoadError::Unavailable(error)),
@@ -258,7 +264,11 @@ impl<S> Cache<S> {
                 let loaded = loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values));
                 found.append(&mut self.finish(loads, loaded).await?);
             }
-            let Some(key) = unread.pop_first() else { break };
+            if !unread.is_empty() {
+                continue;
+            }
+            let Some(key) = busy.pop_first() else { break };
+            unread.append(&mut busy);
             let until = *until.get_or_insert_with(|| after(self.options.wait));
             let lookup = self.await_load(&key, until).await?;
             awaited = Some((key, lookup));
