@@ -31,7 +31,12 @@ export class Adapter {
   /** Sends a command to the node that serves `key`, or to any node. Strings in the reply are buffers. */
   send<T>(key: string | undefined, command: Command): Promise<T> {
     const { client } = this;
-    if (client.masters) return client.sendCommand(key, false, command, AS_BUFFERS);
+    if (client.masters) {
+      // Unlike the other clients, this one rejects the commands that are queued for a node when it removes that node.
+      // Every command of this package is safe to repeat.
+      const send = (): Promise<T> => client.sendCommand(key, false, command, AS_BUFFERS);
+      return send().catch((error) => (error?.message === "Disconnects client" ? send() : Promise.reject(error)));
+    }
     if (client.getSentinelNode) return client.sendCommand(false, command, AS_BUFFERS);
     if (!client.createBuiltinCommand) return client.sendCommand(command, AS_BUFFERS);
     // ioredis does not know where Quorate's commands have their keys, and `callBuffer` would send them to a random
