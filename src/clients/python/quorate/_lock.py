@@ -71,7 +71,7 @@ class BaseLock:
 
     async def _attempt(self, wait_ms: int) -> Any:
         reply = await self._runtime.send(*self._acquire_command, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
-        if self._stopped.is_set():  # The caller was cancelled, but the server went on waiting for the lock.
+        if self._stopped.is_set():  # The caller was cancelled, but the server continued to wait for the lock.
             await self._runtime.send(*self._release_command)
         return reply
 
