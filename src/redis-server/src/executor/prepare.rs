@@ -46,10 +46,10 @@ impl Executor<'_> {
         if self.session.listener_kind == ListenerKind::Cluster || self.caller.is_err() {
             return;
         }
-        let numbers = frame[1..]
+        let mut numbers = frame[1..]
             .iter()
             .filter_map(|argument| NamespaceId::try_from(small_integer(argument).ok()?).ok());
-        if let Some(database) = numbers.filter(|number| *number >= self.context.databases).next_back() {
+        if let Some(database) = numbers.rfind(|number| *number >= self.context.databases) {
             self.node.namespaces().catch_up_to_database(database, self.deadline).await;
             self.context.databases = self.node.namespaces().databases();
         }
