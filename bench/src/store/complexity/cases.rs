@@ -73,6 +73,8 @@ const CONSTANT: &[&str] = &[
     "CACHE.GET k{i}",
     "CACHE.SET k{i} v TAGS 1 red",
     "CACHE.ABSENT k{i} PX 1000",
+    "CACHE.RENEW k{i} 1 1000",
+    "CACHE.RELEASE k{i} 1",
     "CACHE.ONCE r{i} INCR k{i}",
     "LOCK.ACQUIRE job{i} owner 1000",
     "LOCK.ACQUIRE job{i} owner 1000; LOCK.RELEASE job{i} owner",

@@ -56,7 +56,12 @@ async fn invalid_fill_requests_are_rejected() {
     for headers in [vec![(FILL, "x")], vec![(FILL, "1"), ("If-None-Match", "*")]] {
         client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.not_applied(400, "bad-request");
     }
-    client.send("DELETE", PATH, &[(FILL, "1")], "").await.not_applied(400, "bad-request");
+    client.send("PATCH", PATH, &[(FILL, "1")], r#"{"op":"incr"}"#).await.not_applied(400, "bad-request");
+    client
+        .send("DELETE", PATH, &[(FILL, "1"), ("If-Match", "\"1\"")], "")
+        .await
+        .not_applied(400, "bad-request");
+    client.send("DELETE", PATH, &[(FILL, "1")], "").await.not_applied(412, "version-mismatch");
     client.send("PUT", PATH, &[(FILL, "1")], r#"{"value":1}"#).await.not_applied(412, "version-mismatch");
     cluster.stop().await;
 }
