@@ -192,7 +192,11 @@ fn required_tail(command: &str) -> Option<(usize, &'static str)> {
     match command {
         "cache.absent" => Some((1, "PX 1000")),
         "cache.once" => Some((1, "RPUSH list element")),
+        "cache.release" => Some((1, "1")),
+        "cache.renew" => Some((1, "1 1000")),
+        "geoadd" => Some((1, "10 20 member")),
         "lock.acquire" => Some((2, "1000")),
+        "xadd" => Some((1, "* field value")),
         _ => None,
     }
 }
