@@ -47,6 +47,8 @@ def fix_dependent_parameters(case):
             headers.pop("Idempotency-Key")  # The keys may be in several groups.
     if {"If-Match", "If-None-Match", "X-Quorate-Fence", "Idempotency-Key"} & set(headers):
         headers.pop("X-Quorate-Fill", None)
+    if case.method == "PATCH" and isinstance(case.body, dict) and case.body.get("op") != "touch":
+        headers.pop("X-Quorate-Fill", None)
     if "fill" not in query and case.operation.path.startswith(("/v1/kv/", "/v1/raw/")):
         query.pop("wait", None)
         query.pop("refresh", None)
@@ -83,6 +85,9 @@ def protect_cluster(case):
     # A generated loader would point at an origin that does not exist.
     if path == "/v1/namespaces/{ns}" and isinstance(case.body, dict):
         case.body.pop("loader", None)
+        # A low rate limit would reject later requests before they are examined.
+        if (as_number(case.body.get("operations_per_second")) or 0) > 0 and case.meta.generation.mode.is_positive:
+            case.body["operations_per_second"] = 1_000_000
     # Keep backups in the temporary directory.
     if path == "/v1/backup/schedule" and isinstance(case.body, dict) and isinstance(case.body.get("location"), str):
         case.body["location"] = str(pathlib.Path.cwd() / "backups")
