@@ -45,7 +45,7 @@ def check_token_management(fixture):
     user.click("Create")
     secret = user.read_value("Secret")
     user.click("Close")
-    user.wait_for_row("Tokens", "shop", lambda cells: "prefix user:" in cells[2] and "metrics" in cells[2], "listed")
+    user.wait_for_row("Tokens", "shop", lambda cells: "%R~user:*" in cells[1] and "metrics" in cells[1], "listed")
     page.wait("!document.querySelector('dialog')", "the dialog to close")
     assert secret not in page.run("document.documentElement.outerHTML + JSON.stringify([sessionStorage, localStorage])")
     user.click("Revoke the token shop…")
