@@ -466,6 +466,19 @@ def watched_stream_metadata(exchange):
         return EQUAL
 
 
+@known("`WATCH`", "a command that spans groups", "EXEC")
+def watched_neighbour(exchange):
+    """A key of the same name in another database is in the same slot."""
+    if not is_null(exchange.quorate) or exchange.redis != WATCH_COMMITTED:
+        return None
+    copies = []
+    while (exchange := exchange.previous) and exchange.name != "WATCH":
+        if exchange.name == "COPY" and b"DB" in exchange.upper[3:] and exchange.quorate == ":1":
+            copies.append(exchange.command[2])
+    if exchange and exchange.command[1] in copies and exchange.previous.quorate == ":0":
+        return EQUAL
+
+
 @known("`WATCH`", "leaves the key as it was", "EXEC")
 def watched_no_op(exchange):
     names, has_changed = since_watch(exchange)

@@ -359,7 +359,7 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .docs("2.2.0", "O(1) for every key", "Abort the next transaction if any of these keys changes.")
             .differs(
                 "A missing key also counts as changed if another key in its slot has since been \
-             written and removed. \
+             written and removed, or written by a transaction or a command that spans groups. \
              A stream counts as changed after XSETID or a change to its consumer groups. \
              A write that leaves the key as it was, such as an LTRIM that removes nothing, may not \
              count.",
