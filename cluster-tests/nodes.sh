@@ -30,7 +30,8 @@ declare -A http=() peer=() resp=() resp_cluster=() flags=() pids=()
 
 clean_up() {
     local status=$?
-    ((status == 0 || status == EXIT_SKIPPED)) || show_logs
+    # A closed pipe ends only the subshell, so the nodes are still killed.
+    ((status == 0 || status == EXIT_SKIPPED)) || (show_logs) || true
     local node
     for node in "${!pids[@]}"; do kill_node "$node"; done
     rm -rf "$work"
