@@ -1,14 +1,29 @@
 //! The node's two clocks: boot time and wall time. In a simulation, the simulated world provides both.
 
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "simulation")]
 use quorate_base::simulation::world;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Returns the milliseconds since the machine started, including suspended time. This clock never steps.
+const NS_PER_MS: u64 = 1_000_000;
+
+/// Makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their distance would alternate between two
+/// values, and a key that expires at a Unix time 10,000 ms from now could have a TTL of 10,001 ms.
+static PHASE_NS: LazyLock<u64> = LazyLock::new(|| {
+    let (boot_ns, wall_ns) = (ns(ClockId::Boottime), ns(ClockId::Realtime));
+    (wall_ns % NS_PER_MS + NS_PER_MS - boot_ns % NS_PER_MS) % NS_PER_MS
+});
+
+/// Returns the milliseconds since the machine started, including suspended time, plus a constant of less than 1 ms.
+/// This clock never steps.
 pub fn boot_ms() -> u64 {
-    boot_ns() / 1_000_000
+    #[cfg(feature = "simulation")]
+    if let Some(world) = world() {
+        return world.boot_ns() / NS_PER_MS;
+    }
+    (ns(ClockId::Boottime) + *PHASE_NS) / NS_PER_MS
 }
 
 /// Returns the nanoseconds since the machine started, for measurements.
@@ -34,7 +49,7 @@ pub fn suspended_ms() -> u64 {
     if let Some(world) = world() {
         return world.suspended_ms();
     }
-    boot_ms().saturating_sub(ns(ClockId::Monotonic) / 1_000_000)
+    (ns(ClockId::Boottime) / NS_PER_MS).saturating_sub(ns(ClockId::Monotonic) / NS_PER_MS)
 }
 
 /// Returns the wall clock, in ms since 1970. It may step in both directions, so keys expire by group time and
@@ -52,4 +67,26 @@ pub fn wall_ms() -> u64 {
 fn ns(clock: ClockId) -> u64 {
     let now = clock_gettime(clock);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn boot_clock_and_wall_clock_advance_together() {
+        let mut distances = BTreeMap::<u64, u32>::new();
+        let end_ms = boot_ms() + 20;
+        while boot_ms() < end_ms {
+            let (before_ms, wall_ms, after_ms) = (boot_ms(), wall_ms(), boot_ms());
+            if before_ms == after_ms {
+                *distances.entry(wall_ms - before_ms).or_default() += 1;
+            }
+        }
+        // The phase is only as exact as the time between two readings, which can show once in each millisecond.
+        let others = distances.values().sum::<u32>() - distances.values().max().unwrap_or(&0);
+        assert!(others <= 400, "{distances:?}");
+    }
 }
