@@ -325,6 +325,16 @@ def check_the_cut_over_detects_differences():
     assert target().get("k") == "written after the cut-over"
 
 
+def check_a_repeated_cut_over_keeps_newer_writes_and_warns():
+    source().set("k", "old")
+    undo = run("--cut-over").split("to undo that, send it: ")[1].splitlines()[0]
+    target().set("k", "written after the cut-over")
+    printed = run("--cut-over", status=4)
+    source().execute_command(*undo.split())
+    assert "--replace would destroy their writes" in printed
+    assert target().get("k") == "written after the cut-over"
+
+
 def check_the_cut_over_accepts_every_type():
     client = redis.Redis(port=int(REDIS_PORT))
     client.set(b"\xff\x00", b"\xfe", ex=900)

@@ -145,7 +145,8 @@ impl RunningImport<'_, '_> {
                 warn_labelled(&format!("differs: {difference}"));
             }
             self.save_offset(None).await?;
-            let hint = "the same command copies everything again; with --replace it also overwrites this cluster's own keys";
+            let hint = "if clients already write to this cluster, Redis is out of date, and --replace would destroy \
+                        their writes; otherwise repeat the command, with --replace to overwrite this cluster's own keys";
             return Err(Failure::new(
                 Exit::Conflict,
                 "Cut-over check failed: the data in Redis and this cluster differs",
