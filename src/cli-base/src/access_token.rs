@@ -22,13 +22,22 @@ pub(crate) fn authorization(
     variable: Option<OsString>,
 ) -> Result<Option<HeaderValue>, Failure> {
     let secret = match (file, variable) {
-        (Some(file), _) => std::fs::read_to_string(file).map_err(|error| {
-            Failure::usage("The token file cannot be read", format!("{}: {error}", file.display()))
-        })?,
+        (Some(file), _) => read(file)?,
         (None, Some(variable)) => variable.into_string().map_err(|_| invalid_token())?,
         (None, None) => return Ok(None),
     };
     header(&Secret::new(secret.trim())).map(Some)
+}
+
+fn read(file: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(file).map_err(|error| {
+        Failure::usage("The token file cannot be read", format!("{}: {error}", file.display()))
+    })?;
+    if text.trim().is_empty() {
+        return Err(Failure::usage("The token file is empty", file.display().to_string())
+            .hint("a secret is shown only once; if it is lost, revoke the token and create another"));
+    }
+    Ok(text)
 }
 
 fn header(secret: &Secret) -> Result<HeaderValue, Failure> {
@@ -58,6 +67,13 @@ mod tests {
         let variable = authorization(None, Some("from-variable".into())).unwrap().unwrap();
         assert_eq!(variable.as_bytes(), b"Bearer from-variable");
         assert!(authorization(None, None).unwrap().is_none());
+    }
+
+    #[test]
+    fn empty_token_file_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let failure = format!("{:?}", authorization(Some(file.path()), None).unwrap_err());
+        assert!(failure.contains(file.path().to_str().unwrap()), "{failure}");
     }
 
     #[test]

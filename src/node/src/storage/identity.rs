@@ -84,7 +84,8 @@ impl IdentityFile {
         if let Some(identity) = Self::read(data_dir)? {
             if identity.node != node {
                 bail!(
-                    "{} belongs to node {}, but this one was started with --id {node}",
+                    "{} belongs to node {}, but this one was started with --id {node}; correct --id, or use an empty \
+                     data directory for a new node",
                     data_dir.display(),
                     identity.node
                 );
