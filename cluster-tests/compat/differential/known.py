@@ -427,6 +427,17 @@ def shared_integers(exchange):
         return EQUAL
 
 
+@known("`DUMP`", "last active when it was last seen", "XINFO")
+def restored_active_times(exchange):
+    def is_never_active(redis, _, path):
+        return path and path[-1][1] in (b"inactive", b"active-time") and redis == ":-1"
+
+    earlier = exchange
+    while earlier := earlier.previous:
+        if any(b"RESTORE" in argument for argument in earlier.upper):
+            return merged(exchange, is_never_active)
+
+
 @known("`DUMP`", "simplest encoding of each type", "DUMP FUNCTION")
 def dump_payloads(exchange):
     if b"DUMP" in exchange.upper[:2] and isinstance(exchange.redis, bytes) and isinstance(exchange.quorate, bytes):
