@@ -93,6 +93,15 @@ def repeated_condition(exchange, _, new):
         return EQUAL
 
 
+@changed("SET", ends_case=True, only_in=[REDIS_8])
+def existence_after_comparison(exchange, old, _):
+    """The conditions exclude each other, but Redis 8.8 notices that only if NX or XX comes first."""
+    options = exchange.upper[3:]
+    comparisons = [at for at, option in enumerate(options) if option in (b"IFEQ", b"IFNE")]
+    if comparisons and {b"NX", b"XX"} & set(options[comparisons[0] + 2 :]) and says(old, "ERR syntax error"):
+        return EQUAL
+
+
 def has_negative_offset(exchange):
     return any(option == b"LIMIT" and re.fullmatch(rb"-[1-9]\d*", offset) for option, offset in zip(exchange.upper, exchange.command[1:]))
 
