@@ -71,8 +71,9 @@ def misuse_aborts_transaction(_, old, new):
 
 
 @changed("SCAN", only_in=[VALKEY_9])
-def unknown_scan_type(_, old, new):
-    if says(new, "unknown type name") and (old == ["*", b"0", ["*"]] or is_error(old)):
+def unknown_scan_type(exchange, old, new):
+    """Redis only uses the last TYPE, and Valkey validates each."""
+    if says(new, "unknown type name") and (old == ["*", b"0", ["*"]] or is_error(old) or exchange.upper.count(b"TYPE") > 1):
         return EQUAL
 
 
