@@ -7,8 +7,9 @@ import schemathesis
 
 URL = sys.argv[1]
 BASE = URL.removesuffix("/v1/openapi.json")
-# The group, and the node that leaves and rejoins it. Requests go to a different node.
-GROUP, NODE = "/v1/cluster/groups/2", 3
+# The group, and the node that leaves and rejoins it. Requests go to a different node. The random requests merge the
+# groups, which keeps only the first.
+GROUP, NODE = "/v1/cluster/groups/1", 3
 # Request timeout. The server's own timeout is shorter.
 TIMEOUT_SECONDS = 60
 
