@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boot_clock_and_wall_clock_advance_together() {
+    fn boot_clock_keeps_its_distance_from_wall_clock() {
         let mut distances = BTreeMap::<u64, u32>::new();
         let end_ms = boot_ms() + 20;
         while boot_ms() < end_ms {
