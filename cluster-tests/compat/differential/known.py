@@ -427,7 +427,7 @@ def shared_integers(exchange):
         return EQUAL
 
 
-@known("`DUMP`", "last active when it was last seen", "XINFO")
+@known("`DUMP`", "active-time of stream consumers is omitted", "XINFO")
 def restored_active_times(exchange):
     def is_never_active(redis, _, path):
         return path and path[-1][1] in (b"inactive", b"active-time") and redis == ":-1"

@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "dump", 2, READ, KeyPositions::ONE)
         .with(&[Property::EncodesValue])
         .docs("2.6.0", "O(N) for N bytes", "Serialize a value in Redis's format.")
-        .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7, and hashes with field TTLs need Redis 7.4. A restored consumer was last active when it was last seen.")
+        .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7, and hashes with field TTLs need Redis 7.4. The active-time of stream consumers is omitted, so RESTORE sets it to their seen-time.")
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
         .with(&[Property::SlowToPlan])
