@@ -7,9 +7,8 @@ import schemathesis
 
 URL = sys.argv[1]
 BASE = URL.removesuffix("/v1/openapi.json")
-# The group, and the node that leaves and rejoins it. Requests go to a different node. The random requests merge the
-# groups, which keeps only the first.
-GROUP, NODE = "/v1/cluster/groups/1", 3
+# The node that leaves and rejoins a group. Requests go to a different node.
+NODE = 3
 # Request timeout. The server's own timeout is shorter.
 TIMEOUT_SECONDS = 60
 
@@ -38,6 +37,9 @@ def voters():
 
 # The random requests may have left rebalancing on, and the removal of a voter would then be refused.
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
+# They have also added and merged groups, so no id is known to exist.
+largest = max(call("GET", "/v1/cluster/groups", status=200)["groups"], key=lambda view: view["slots"])
+GROUP = f"/v1/cluster/groups/{largest['id']}"
 assert voters() == ([1, 2, 3], []), voters()
 group("leader", "PUT", status=200, wait=False, body={"node": 1})
 group("voters", "DELETE", status=200, node=NODE)
