@@ -37,8 +37,9 @@ def voters():
 
 # The random requests may have left rebalancing on, and the removal of a voter would then be refused.
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
-# They have also added and merged groups, so no id is known to exist.
-largest = max(call("GET", "/v1/cluster/groups", status=200)["groups"], key=lambda view: view["slots"])
+# They have also added and merged groups, so no id is known to exist. Group 0 is the meta group.
+data_groups = [view for view in call("GET", "/v1/cluster/groups", status=200)["groups"] if view["id"] != 0]
+largest = max(data_groups, key=lambda view: view["slots"])
 GROUP = f"/v1/cluster/groups/{largest['id']}"
 assert voters() == ([1, 2, 3], []), voters()
 group("leader", "PUT", status=200, wait=False, body={"node": 1})
