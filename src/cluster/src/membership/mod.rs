@@ -108,7 +108,19 @@ impl Membership {
     }
 
     /// Starts a membership change, which the group's leader executes in the background.
+    ///
+    /// # Errors
+    /// Fails with a conflict for a removal from the meta group. The node would stop for good, while the data groups
+    /// still count on its replicas.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
+        if group == META_GROUP && !change.adds() {
+            let node = change.node();
+            return Err(conflict(format!(
+                "every node is a member of group {META_GROUP}, the meta group, and node {node} would stop if it were \
+                 removed; use `quorate node drain {node}` to move its vote and its replicas, or \
+                 `quorate node remove {node}`"
+            )));
+        }
         self.change_group_for(group, change, None).await
     }
 

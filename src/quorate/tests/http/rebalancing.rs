@@ -71,6 +71,20 @@ async fn changes_that_would_be_undone_are_refused_until_rebalancing_is_paused() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_cannot_be_removed_from_the_meta_group_alone() {
+    let cluster = Cluster::of(3).await;
+    let client = cluster.client(0);
+    client.put(REBALANCE, r#"{"paused":true}"#).await.json(200);
+    for role in ["voters", "learners"] {
+        let refused = client.delete(&format!("/v1/cluster/groups/0/{role}/3?wait=30s")).await;
+        let problem = refused.not_applied(409, "conflict");
+        assert!(problem["detail"].as_str().unwrap().contains("quorate node remove 3"), "{problem}");
+    }
+    assert_eq!(client.get("/v1/cluster/groups/0").await.json(200)["voters"], json!([1, 2, 3]));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn groups_are_merged_and_can_grow_again() {
     let mut cluster = Cluster::single_with(|config| {
         (config.groups, config.replication_factor, config.replace_after) = (3, 1, 2_000);
