@@ -20,7 +20,7 @@ use crate::limits::STALL_MAX;
 pub(super) struct FailureDetector {
     last_contact: LastContact,
     last_stall: LastContact,
-    /// Whether anything was received in the current heartbeat interval.
+    /// Whether anything was received in the current heartbeat interval, and since the last refused connection.
     fresh: AtomicBool,
     /// Whether the peer's state is `Alive`. Lets reads from the connection skip the lock.
     alive: AtomicBool,
@@ -69,16 +69,26 @@ impl FailureDetector {
         is_recent(&self.last_stall, context)
     }
 
+    /// Records a refused connection. It outweighs the contact earlier in this interval, which would otherwise revive the
+    /// peer when the interval ends.
     pub(super) fn refused(&self, context: &TransportContext) {
-        self.change(context, Health::refused);
+        self.change(context, |health, now| {
+            self.fresh.store(false, Ordering::Release);
+            health.refused(now);
+        });
     }
 
     /// Ends one heartbeat interval. Returns whether to connect to the peer even if no call needs it, because
     /// it is alive or was never tried.
     pub(super) fn tick(&self, context: &TransportContext) -> bool {
         let first = self.last_contact.ago(context).is_none() && self.health.lock().is_new();
-        let has_contact = self.fresh.swap(false, Ordering::AcqRel);
-        self.change(context, if has_contact { Health::record_contact } else { Health::missed });
+        self.change(context, |health, now| {
+            if self.fresh.swap(false, Ordering::AcqRel) {
+                health.record_contact(now);
+            } else {
+                health.missed(now);
+            }
+        });
         first || self.alive.load(Ordering::Acquire)
     }
 
@@ -139,6 +149,19 @@ mod tests {
         assert!(detector.health().is_gone());
         detector.record_contact(&context);
         assert!(!detector.health().is_quiet(), "any contact resets the count");
+    }
+
+    #[tokio::test]
+    async fn only_contact_after_a_refusal_revives_a_peer() {
+        let context = TransportContext::new(1, Net::Tcp, Duration::from_secs(3600), Tuning::default());
+        let detector = FailureDetector::new();
+        detector.record_contact(&context);
+        detector.refused(&context);
+        detector.tick(&context);
+        assert_eq!(detector.health().state, PeerState::Down);
+        detector.record_contact(&context);
+        detector.tick(&context);
+        assert_eq!(detector.health().state, PeerState::Alive);
     }
 
     #[tokio::test(start_paused = true)]
