@@ -90,13 +90,16 @@ impl AdminClient {
                 Some(node) => self.call_node(node, request, left(deadline)).await,
                 None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
             };
-            match response {
-                Err(error) if is_retryable(&error) && Instant::now() + ROUTE_PAUSE < deadline => {
-                    self.requests.router.cache_leader(group, error.leader);
-                    tokio::time::sleep(ROUTE_PAUSE).await;
-                }
+            let error = match response {
+                Err(error) if has_missed_leader(&error) => error,
                 other => return other.map_err(|error| error.group(group)),
+            };
+            // Even without a retry, the next request must go elsewhere: a slow node may use up the time of each one.
+            self.requests.router.cache_leader(group, error.leader);
+            if error.outcome != Some(Outcome::NotApplied) || Instant::now() + ROUTE_PAUSE >= deadline {
+                return Err(error.group(group));
             }
+            tokio::time::sleep(ROUTE_PAUSE).await;
         }
     }
 
@@ -157,12 +160,9 @@ impl AdminClient {
     }
 }
 
-/// Returns whether the request can be retried on another node: it certainly had no effect, and the target is
-/// not the leader or has no usable replica.
-fn is_retryable(error: &Error) -> bool {
-    let does_not_lead =
-        matches!(error.kind, ErrorKind::NoLeader | ErrorKind::UnknownGroup | ErrorKind::NotReady);
-    does_not_lead && error.outcome == Some(Outcome::NotApplied)
+/// Returns whether the target is not the leader, has no usable replica or has not responded.
+fn has_missed_leader(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::NoLeader | ErrorKind::UnknownGroup | ErrorKind::NotReady)
 }
 
 fn unreachable_node(node: NodeId, error: &CallError) -> Error {

@@ -3,11 +3,13 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, OperationState};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery};
+use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::rpc::GroupRead;
 
@@ -43,6 +45,21 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
             .await
             .unwrap();
         assert_eq!((view.seen_by, view.replicas.len()), (leader, 3));
+    }
+}
+
+/// Regression test: a former leader behind a slow link responded only after the deadline, so it stayed in the cache,
+/// and the cluster's status showed its idle groups without a leader from then on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn wrongly_cached_leader_is_forgotten_although_no_time_is_left_to_retry() {
+    let cluster = TestCluster::start().await;
+    let wrong = cluster.leader(1).await % 3 + 1;
+    let parts = &cluster.at(wrong % 3 + 1).control;
+    let request = AdminRequest::LedGroup { group: 1, digest: false };
+    for timeout in [Duration::ZERO, ROUTE_PAUSE] {
+        parts.requests.router.cache_leader(1, Some(wrong));
+        parts.admin.call_leader::<GroupView>(1, &request, within(timeout)).await.unwrap_err();
+        assert_ne!(parts.requests.router.known_leader(1), Some(wrong), "{timeout:?}");
     }
 }
 
