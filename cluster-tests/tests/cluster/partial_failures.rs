@@ -59,13 +59,17 @@ async fn node_with_slow_links_loses_its_leaderships_and_the_sentinel_role_for_go
             Conditions { delay: Duration::from_millis(300), ..Conditions::default() },
         )?;
         let other = slow % 3 + 1;
+        // The leaders of all groups, and then the Sentinel master.
+        let mut roles = Vec::new();
         let replaced = wait::until("the slow node is replaced", ADAPTED_WITHIN, async || {
             let groups = admin::cluster(cluster.http(other).ok()?).await.ok()?.groups;
-            let others_lead = groups.iter().all(|group| group.leader.is_some_and(|leader| leader != slow));
-            (others_lead && sentinel_master(cluster, other).await.ok()? != slow).then_some(())
+            roles = groups.iter().map(|group| group.leader).collect();
+            roles.push(sentinel_master(cluster, other).await.ok());
+            roles.iter().all(|node| node.is_some_and(|node| node != slow)).then_some(())
         });
         let (replaced, served) = join(replaced, serve(cluster, 1, "a slow leader")).await;
-        replaced.and(served)?;
+        replaced.with_context(|| format!("node {other} reports the leaders and the master {roles:?}"))?;
+        served?;
         serves_steadily(cluster).await?;
         assert_doctor_reports(
             cluster,
