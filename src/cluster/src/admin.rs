@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::admin_requests::{AdminRequest, JsonResponse, LedGroup};
-use crate::limits::{LEADERS_INTERVAL, VIEW_TIMEOUT};
+use crate::limits::{CONGESTION_ROUND_TRIPS, LEADERS_INTERVAL, VIEW_TIMEOUT};
 
 /// Executes the admin requests that are addressed to this node.
 pub(crate) trait AdminHandler: Send + Sync {
@@ -53,11 +53,9 @@ impl AdminClient {
             let stopped = || Error::not_applied(ErrorKind::NotReady, "the node has stopped");
             self.local.upgrade().ok_or_else(stopped)?.handle_admin(request.clone()).await
         } else {
-            let call = self
-                .storage
-                .transport
-                .call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout)
-                .await;
+            let transport = &self.storage.transport;
+            let timeout = timeout + CONGESTION_ROUND_TRIPS * transport.round_trip(node);
+            let call = transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
             let response = call.map_err(|error| unreachable_node(node, &error))?;
             rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };

@@ -132,6 +132,10 @@ pub const SLOW_LOG_SHARED_MAX: usize = 128;
 /// How long a node waits for its peers' responses when it builds a view of the cluster.
 pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The round trips that an admin call may take in addition to its own, because the request and the response may each
+/// wait for TCP's congestion window.
+pub const CONGESTION_ROUND_TRIPS: u32 = 2;
+
 /// How often an operation is checked while a client waits for it.
 pub const OPERATION_POLL: Duration = Duration::from_millis(50);
 
