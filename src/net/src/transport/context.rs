@@ -15,9 +15,10 @@ use tokio::time::Instant;
 use super::Lane;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
-use super::options::Tuning;
+use super::options::{DIAL_ROUND_TRIPS, Tuning};
 use super::probes::Probes;
 use super::stats::Counters;
+use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
 
 /// The shared state of all tasks of a transport.
 #[derive(Debug)]
@@ -59,6 +60,19 @@ impl TransportContext {
             runtime: Handle::current(),
             stop: watch::Sender::new(false),
         }
+    }
+
+    /// Returns the measured round trip over the route to a peer, or zero if no route works. It is at most
+    /// [`ROUND_TRIP_ADAPTED_MS_MAX`].
+    pub(super) fn round_trip(&self, peer: NodeId) -> Duration {
+        let measured_ms = self.probes.routes().link(peer).round_trip_ms;
+        Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+    }
+
+    /// Returns the timeout of one attempt to connect to a peer. A fixed one would never let a slow route connect,
+    /// although its probes succeed and it therefore stays chosen.
+    pub(super) fn dial_timeout(&self, peer: NodeId) -> Duration {
+        self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
     }
 
     /// Returns the cluster id of this node, or 0 if it has none yet.

@@ -92,7 +92,9 @@ pub(super) async fn dial(
 ) -> Result<Dialled, NoConnection> {
     let addr = &hop.addr;
     let hello = Hello { cluster: context.cluster(), ..hello };
-    match tokio::time::timeout(context.tuning.dial, introduce(context, hop, kind, hello)).await {
+    match tokio::time::timeout(context.dial_timeout(hello.expected), introduce(context, hop, kind, hello))
+        .await
+    {
         Ok(Ok(dialled)) => {
             context.counters.connects.add(1);
             Ok(dialled)
@@ -194,5 +196,31 @@ async fn send_call(
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),
             other => return Err(lost(CloseReason::Unexpected(other))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio::time::Instant;
+
+    use super::super::options::Tuning;
+    use super::super::{Lane, Net};
+    use super::*;
+
+    /// Regression test: in the simulator's seed 1848, a node chose a relay whose handshake took just over 2 s, and never
+    /// reached its leader.
+    #[tokio::test(start_paused = true)]
+    async fn handshake_gets_the_time_that_a_slow_route_needs() {
+        let round_trip = Duration::from_millis(720);
+        let context = TransportContext::new(1, Net::Tcp, Duration::from_secs(3600), Tuning::default());
+        context.probes.routes().add(2);
+        context.probes.routes().record_round_trip(2, round_trip);
+        context.probes.tick();
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let hop = FirstHop::direct(&silent.local_addr().unwrap().to_string());
+        let started = Instant::now();
+        dial(&context, &hop, FrameKind::Hello, Hello::new(Lane::Control, 1, 2)).await.unwrap_err();
+        assert!(started.elapsed() > 4 * round_trip, "{:?}", started.elapsed());
     }
 }

@@ -310,7 +310,7 @@ impl Link {
 
     async fn open(&self, source: &Source) -> Result<Dialled, NoConnection> {
         let Source::Dial(hop) = source else {
-            let offer = tokio::time::timeout(self.context.tuning.dial, self.next_offer()).await;
+            let offer = tokio::time::timeout(self.context.dial_timeout(self.node), self.next_offer()).await;
             let reason = || format!("node {} accepts no connections, and has not opened one", self.node);
             return offer.map_err(|_| CallError::NotSent(reason()).into());
         };

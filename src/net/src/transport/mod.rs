@@ -277,8 +277,7 @@ impl Transport {
     /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at most
     /// [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
     pub fn round_trip(&self, node: NodeId) -> Duration {
-        let measured_ms = self.shared.context.probes.routes().link(node).round_trip_ms;
-        Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+        self.shared.context.round_trip(node)
     }
 
     /// Returns the longest [`Self::round_trip`] to any peer.

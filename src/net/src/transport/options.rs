@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-/// The timeout of one attempt to connect, including hello and welcome.
+/// The timeout of one attempt to connect, including hello and welcome, in addition to [`DIAL_ROUND_TRIPS`].
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The round trips that a connection needs at most: for TCP, for TLS, for the relay's welcome and for the peer's.
+pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which each end of a connection checks for silence, and sends a heartbeat if it is idle.
 pub(super) const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
