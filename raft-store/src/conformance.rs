@@ -56,7 +56,13 @@ fn counter() -> Key {
 /// Returns entries that each add one to a counter. The counter shows if an entry is applied twice, or not at
 /// all.
 fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<RaftEntry> {
-    let add_one = Command::Incr(Incr { key: counter(), by: 1, init: Some(0), condition: Condition::None });
+    let add_one = Command::Incr(Incr {
+        key: counter(),
+        by: 1,
+        init: Some(0),
+        ttl_ms: None,
+        condition: Condition::None,
+    });
     let entry = |index| {
         let mut packer = BatchBuilder::new();
         packer.push(&add_one);

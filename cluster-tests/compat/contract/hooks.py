@@ -49,6 +49,12 @@ def fix_dependent_parameters(case):
         headers.pop("X-Quorate-Fill", None)
     if case.method == "PATCH" and isinstance(case.body, dict) and case.body.get("op") != "touch":
         headers.pop("X-Quorate-Fill", None)
+    operations = key_operations(case.body)
+    for operation in operations:
+        if operation.get("op") == "incr" and "ttl_ms" in operation and operation.get("init") is None:
+            operation["init"] = 0
+    if len({str(operation.get("ns", "default")) for operation in operations}) > 1:
+        headers.pop("X-Quorate-Fence", None)
     if "fill" not in query and case.operation.path.startswith(("/v1/kv/", "/v1/raw/")):
         query.pop("wait", None)
         query.pop("refresh", None)
@@ -57,6 +63,14 @@ def fix_dependent_parameters(case):
         query["for"] = "100ms"
         query.pop("after", None)
         headers.pop("Last-Event-ID", None)
+
+
+def key_operations(body):
+    """Returns the comparisons and operations of a batch or a transaction, or the body of a single-key request."""
+    if not isinstance(body, dict):
+        return []
+    lists = [body[name] for name in ("operations", "compare", "then", "else") if isinstance(body.get(name), list)]
+    return [item for items in lists for item in items if isinstance(item, dict)] or [body]
 
 
 def stringify_headers(case):

@@ -121,7 +121,9 @@ pub(crate) fn command(name: &str, input: &Input) -> Command {
         Input::Cas { expect, value, ttl_ms } => set(key, value, expiry(*ttl_ms), condition(expect)),
         Input::Touch { ttl_ms } => Command::Touch(Touch { key, ttl_ms: *ttl_ms, condition: Condition::None }),
         Input::Persist => Command::Persist(Persist { key, condition: Condition::None }),
-        Input::Incr { by } => Command::Incr(Incr { key, by: *by, init: Some(0), condition: Condition::None }),
+        Input::Incr { by } => {
+            Command::Incr(Incr { key, by: *by, init: Some(0), ttl_ms: None, condition: Condition::None })
+        }
         Input::Append { value } => {
             let suffix = Bytes::copy_from_slice(value.as_bytes());
             let (content, len_max) = (Content::Text, VALUE_BYTES_CEILING as u64);

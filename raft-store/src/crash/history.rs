@@ -180,8 +180,12 @@ fn command(rng: &mut TestRng) -> Command {
             let value = vec![rng.below(256) as u8; rng.below(VALUE_BYTES_MAX) as usize];
             set(number, value.into(), Expiry::AfterMs(1000 + rng.below(9000)))
         }
-        _ => {
-            Command::Incr(Incr { key: key(KEYS + number), by: 1, init: Some(0), condition: Condition::None })
-        }
+        _ => Command::Incr(Incr {
+            key: key(KEYS + number),
+            by: 1,
+            init: Some(0),
+            ttl_ms: None,
+            condition: Condition::None,
+        }),
     }
 }

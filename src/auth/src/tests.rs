@@ -68,7 +68,7 @@ proptest! {
         let (needed, command) = match kind {
             0 => ("R", Command::Get(Get::full(key.clone()))),
             1 => ("W", Command::Delete(Delete { key: key.clone(), condition })),
-            _ => ("RW", Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition })),
+            _ => ("RW", Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), ttl_ms: None, condition })),
         };
         let allows = |needed: &str| selectors.iter().any(|(access, prefix, db)| {
             access.contains(needed) && name.starts_with(prefix) && db.contains(&namespace.to_string())

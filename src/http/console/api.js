@@ -5,6 +5,8 @@ import { authorization, tokenGeneration } from './token.js';
 
 const TIMEOUT_MS = 8000;
 const WRITES = ['PUT', 'POST', 'PATCH', 'DELETE'];
+// The server accepts the path of the empty key only with a header that confirms the key.
+const EMPTY_KEY_PATH = /^\/v1\/(kv|raw)\/[^/?]+\/(\?|$)/;
 
 /**
  * A failed call, as RFC 9457 problem details. `status` is 0 if no response arrived. `generation` identifies the token
@@ -23,8 +25,9 @@ export class Problem extends Error {
 /** Sends a request and returns `{ status, headers, body }`. `read` decodes the response body. */
 export async function call(method, path, { headers = {}, body, read = readJson, timeoutMs = TIMEOUT_MS } = {}) {
   const generation = tokenGeneration();
+  const key = EMPTY_KEY_PATH.test(path) ? { 'X-Quorate-Key': '' } : {};
   const response = await send(method, path, {
-    method, body, headers: { ...authorization(), ...headers }, signal: AbortSignal.timeout(timeoutMs),
+    method, body, headers: { ...authorization(), ...key, ...headers }, signal: AbortSignal.timeout(timeoutMs),
     cache: 'no-store', credentials: 'omit', redirect: 'error',
   });
   if (!response.ok) throw Object.assign(await responseProblem(response), { generation });

@@ -42,31 +42,21 @@ pub(crate) fn from_version(version: u64) -> HeaderValue {
 
 pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
     match parse(headers, &header::IF_NONE_MATCH)? {
-        None => if_match_condition(headers),
+        None => match_condition(headers),
         Some(EntityTags::Any) if !headers.contains_key(header::IF_MATCH) => Ok(Condition::Absent),
         Some(EntityTags::Any) => Err(bad_request("If-Match and If-None-Match are mutually exclusive")),
         Some(EntityTags::Listed(_)) => Err(bad_request("If-None-Match must be * for a write")),
     }
 }
 
-pub(crate) fn match_condition(headers: &HeaderMap) -> Result<Condition> {
-    if headers.contains_key(header::IF_NONE_MATCH) {
-        return Err(bad_request("If-None-Match is only allowed with PUT and GET"));
-    }
-    if_match_condition(headers)
-}
-
-/// Returns the versions that the client of a `GET` has cached (`If-None-Match`). Rejects `If-Match`.
+/// Returns the versions that the client of a `GET` has cached (`If-None-Match`).
 pub(crate) fn cached_versions(headers: &HeaderMap) -> Result<Option<EntityTags>> {
-    if headers.contains_key(header::IF_MATCH) {
-        return Err(bad_request("If-Match is only allowed with writes"));
-    }
     parse(headers, &header::IF_NONE_MATCH)
 }
 
 /// Returns the condition in `If-Match`, using strong comparison (RFC 9110 section 13.1.1): weak tags and tags
 /// that this server did not generate never match.
-fn if_match_condition(headers: &HeaderMap) -> Result<Condition> {
+pub(crate) fn match_condition(headers: &HeaderMap) -> Result<Condition> {
     let tags = match parse(headers, &header::IF_MATCH)? {
         None => return Ok(Condition::None),
         Some(EntityTags::Any) => return Ok(Condition::Present),
@@ -205,8 +195,6 @@ mod tests {
         let tags = cached_versions(&headers(&[(header::IF_NONE_MATCH, "\"1\", \"7\"")])).unwrap().unwrap();
         assert!(tags.contains(7) && !tags.contains(2));
         assert!(EntityTags::Any.contains(2));
-        assert!(cached_versions(&headers(&[(header::IF_MATCH, "\"1\"")])).is_err());
-        assert!(match_condition(&headers(&[(header::IF_NONE_MATCH, "*")])).is_err());
     }
 
     #[test]

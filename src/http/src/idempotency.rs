@@ -27,10 +27,3 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
         arguments: None,
     }))
 }
-
-pub(crate) fn reject_idempotency_key(headers: &HeaderMap) -> Result<()> {
-    if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(bad_request("Idempotency-Key is only supported for single-key writes and /v1/txn"));
-    }
-    Ok(())
-}

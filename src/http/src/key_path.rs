@@ -25,13 +25,37 @@ const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 /// Returns the namespace and key of a request, from its path and its `X-Quorate-Key` header.
 pub(crate) fn parse_request(parts: &Parts) -> Result<DataPath> {
     let path = parse(parts.uri.path())?;
-    let Some(encoded) = parts.headers.get(KEY) else { return Ok(path) };
     let bad_key = |detail: &str| Error::not_applied(ErrorKind::BadKey, detail);
+    let Some(encoded) = parts.headers.get(KEY) else {
+        // An unset shell variable produces this path far more often than a client means the empty key.
+        if path.key.is_empty() {
+            return Err(bad_key(
+                "the path has no key after the namespace; append one, or send it in base64 in the header \
+                 X-Quorate-Key, which is empty for the empty key",
+            ));
+        }
+        return Ok(path);
+    };
     if !path.key.is_empty() {
         return Err(bad_key("a key in the path and X-Quorate-Key are mutually exclusive"));
     }
     let key = encoded.to_str().ok().and_then(decode_base64);
     Ok(DataPath { key: key.ok_or_else(|| bad_key("X-Quorate-Key is not base64"))?, ..path })
+}
+
+/// Extends the error for a path such as `/v1/kv/foo`, whose only name was probably meant as a key.
+pub(crate) fn explain_namespaces(error: Error, path: &str) -> Error {
+    for prefix in PREFIXES {
+        if let Some(name) = path.strip_prefix(prefix).filter(|name| !name.is_empty() && !name.contains('/')) {
+            let detail = format!(
+                "{}. The path of a key is {prefix}{{namespace}}/{{key}}, and the namespace `default` always \
+                 exists: try {prefix}default/{name}",
+                error.detail
+            );
+            return Error { detail, ..error };
+        }
+    }
+    error
 }
 
 /// Keeps HTTP caches from confusing the keys that share the path of the empty key.

@@ -50,9 +50,9 @@ pub(crate) enum ReadOutcome {
 }
 
 impl KeyRequest {
-    /// Parses and authorises a key request. `known` lists query parameters allowed besides `timeout`.
-    pub(crate) fn parse(node: &ClusterNode, parts: &Parts, known: &[&str]) -> Result<Self> {
-        let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
+    /// Parses and authorises a key request.
+    pub(crate) fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
+        let query = Query::parse(parts.uri.query())?;
         let deadline = query.deadline()?;
         let data_path = key_path::parse_request(parts)?;
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
@@ -63,8 +63,7 @@ impl KeyRequest {
             // The command depends on the body, and is checked later.
             return Err(Denied::Forbidden("this user may not write this key".into()).into());
         }
-        let fence = fence(&parts.headers, target.key.namespace())?;
-        fence.iter().try_for_each(|fence| caller.check_key("get", KeyAccess::READ, &fence.lock))?;
+        let fence = parse_fence(&parts.headers, &caller, target.key.namespace())?;
         let (fill, idempotency_key) = (
             fill_lease::parse_fill_token(&parts.headers)?,
             idempotency::parse_idempotency_key(&parts.headers, &caller)?,
@@ -177,8 +176,7 @@ impl KeyRequest {
 }
 
 pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcome> {
-    let request =
-        KeyRequest::parse(&app.node, parts, &["consistency", "max_staleness", "fill", "wait", "refresh"])?;
+    let request = KeyRequest::parse(&app.node, parts)?;
     let (consistency, max_staleness) = request.query.freshness()?;
     let known = etag::cached_versions(&parts.headers)?;
     if let Some(redirect) = request.redirect(&app.node, parts)? {
@@ -230,10 +228,16 @@ pub(crate) fn resolve_key(node: &ClusterNode, namespace: String, user_key: &[u8]
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
-fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
+/// The caller must be allowed to read the lock.
+pub(crate) fn parse_fence(
+    headers: &HeaderMap,
+    caller: &Caller,
+    namespace: NamespaceId,
+) -> Result<Option<Fence>> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
     let wrong = || bad_request("X-Quorate-Fence must have the form <lock name>=<fencing token>");
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
     let lock = lock_key(namespace, &key_path::decode(name).ok_or_else(wrong)?)?;
+    caller.check_key("get", KeyAccess::READ, &lock)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
 }

@@ -39,6 +39,7 @@ mod write_request;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::http::Uri;
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use quorate_cluster::{ClusterNode, Starting};
@@ -125,7 +126,10 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster/hot-keys", get(key_stats::hot_keys))
         .route("/v1/cluster/big-keys", get(key_stats::big_keys))
         .route("/v1/cluster/nodes", get(cluster::nodes).post(cluster::add_node))
-        .route("/v1/cluster/nodes/{node}", put(cluster::drain_node).delete(cluster::remove_node))
+        .route(
+            "/v1/cluster/nodes/{node}",
+            put(cluster::drain_node).delete(cluster::remove_node),
+        )
         .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::configure_rebalancing))
         .route("/v1/cluster/merge", post(groups::merge_groups))
         .route("/v1/cluster/slots", post(groups::move_slots))
@@ -164,13 +168,13 @@ fn startup_router(starting: Starting) -> Router {
         .with_state(starting)
 }
 
-async fn unknown_path() -> ApiError {
-    Error::not_applied(ErrorKind::NotFound, "unknown path").into()
+async fn unknown_path(uri: Uri) -> ApiError {
+    key_path::explain_namespaces(Error::not_applied(ErrorKind::NotFound, "unknown path"), uri.path()).into()
 }
 
-async fn unknown_method() -> ApiError {
-    Error::not_applied(ErrorKind::MethodNotAllowed, "method not allowed for this path; see the Allow header")
-        .into()
+async fn unknown_method(uri: Uri) -> ApiError {
+    let detail = "method not allowed for this path; see the Allow header";
+    key_path::explain_namespaces(Error::not_applied(ErrorKind::MethodNotAllowed, detail), uri.path()).into()
 }
 
 /// A router that accepts only documented paths. The check is a debug assertion, so in tests a node with an
@@ -179,13 +183,14 @@ async fn unknown_method() -> ApiError {
 struct Routes(Router<AppState>);
 
 impl Routes {
-    /// Adds a path.
+    /// Adds a path, whose handlers receive only the inputs that are documented for them.
     ///
     /// # Panics
     /// Panics if the path is not described, in builds with debug assertions.
     fn route(self, path: &'static str, on: MethodRouter<AppState>) -> Self {
-        debug_assert!(openapi::describes(path), "{path} is not described in openapi/paths");
-        Self(self.0.route(path, on))
+        let inputs = openapi::route_inputs(path);
+        debug_assert!(inputs.is_some(), "{path} is not described in openapi/paths");
+        Self(self.0.route(path, on.route_layer(from_fn_with_state(inputs, middleware::inputs::middleware))))
     }
 
     fn router(self) -> Router<AppState> {

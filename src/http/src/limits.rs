@@ -10,6 +10,12 @@ pub fn value_body_bytes_max(value_bytes_max: usize) -> usize {
 }
 /// The largest HTTP body that contains no values, in bytes.
 pub const BODY_BYTES_MAX: usize = 6 << 20;
+/// The largest body that is read for an endpoint without a body, in bytes. It fits `{}` and some whitespace.
+pub const EMPTY_BODY_BYTES_MAX: usize = 64;
+/// Maximum number of query parameters. No endpoint has as many, and the search for duplicates is quadratic.
+pub const QUERY_PARAMETERS_MAX: usize = 32;
+/// The largest invalid body that is parsed a second time for a better error message, in bytes.
+pub const EXPLAINED_BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of array elements and object fields in a JSON body. Parsing needs far more memory for each than its text.
 pub const JSON_ELEMENTS_MAX: usize = 4 << 20;
 /// Maximum number of commands in one request to `/v1/redis/pipeline` or `/v1/redis/multi-exec`.

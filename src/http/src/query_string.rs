@@ -1,4 +1,4 @@
-//! Parses query strings. Only known names are allowed, each at most once, and durations have units.
+//! Parses query strings. Each name may appear once, and durations have units.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::Instant;
 
 use crate::key_path;
+use crate::limits::QUERY_PARAMETERS_MAX;
 use crate::problem::bad_request;
 
 /// The decoded query of a request.
@@ -17,14 +18,16 @@ use crate::problem::bad_request;
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Parses a query. Unknown and repeated parameters are errors, so that typos are reported.
-    pub(crate) fn parse(raw: Option<&str>, known: &[&str]) -> Result<Self> {
+    /// Parses a query. Unknown names are refused by [`crate::middleware::inputs`].
+    pub(crate) fn parse(raw: Option<&str>) -> Result<Self> {
         let mut query = Self::default();
         for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (name, value) = (decode(name)?, decode(value)?);
-            if !known.contains(&name.as_str()) {
-                return Err(bad_request(format!("unknown query parameter {name:?}")));
+            if query.0.len() == QUERY_PARAMETERS_MAX {
+                return Err(bad_request(format!(
+                    "too many query parameters: the limit is {QUERY_PARAMETERS_MAX}"
+                )));
             }
             if query.get(&name).is_some() {
                 return Err(bad_request(format!("duplicate query parameter {name:?}")));
@@ -32,6 +35,10 @@ impl Query {
             query.0.push((name, value));
         }
         Ok(query)
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
@@ -99,10 +106,8 @@ mod tests {
 
     use super::*;
 
-    const KNOWN: [&str; 5] = ["consistency", "max_staleness", "timeout", "local", "ttl"];
-
     fn parse(raw: &str) -> Result<Query> {
-        Query::parse(Some(raw), &KNOWN)
+        Query::parse(Some(raw))
     }
 
     #[test]
@@ -110,7 +115,7 @@ mod tests {
         let query = parse("consistency=local&max%5Fstaleness=200m%73&&local").unwrap();
         assert_eq!(query.freshness().unwrap(), (Consistency::Local, Some(Duration::from_millis(200))));
         assert!(query.flag("local").unwrap());
-        assert!(Query::parse(None, &KNOWN).unwrap().get("ttl").is_none());
+        assert!(Query::parse(None).unwrap().get("ttl").is_none());
     }
 
     #[test]
@@ -121,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn unknown_doubled_and_badly_encoded_parameters_are_refused() {
-        for raw in ["x=1", "ttl=1s&ttl=2s", "ttl=%zz", "ttl=%ff", "=1", "TTL=1s"] {
+    fn doubled_and_badly_encoded_parameters_are_refused() {
+        for raw in ["ttl=1s&ttl=2s", "ttl=%zz", "ttl=%ff"] {
             assert_eq!(parse(raw).unwrap_err().kind, ErrorKind::BadRequest, "{raw}");
         }
     }

@@ -3,15 +3,19 @@
 //! All share one set of fields. Each operation lists the fields it accepts and rejects all others, so that
 //! typos are reported.
 
+use std::collections::BTreeMap;
+
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_node::errors::invalid_value;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch,
 };
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use crate::limits::EXPLAINED_BODY_BYTES_MAX;
 use crate::problem::bad_request;
 use crate::value_encoding::HttpValue;
 use crate::{request_body, ttl};
@@ -66,8 +70,12 @@ pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 pub(crate) enum WriteOperation {
     Set(HttpValue, Expiry),
     Delete,
-    /// Increment the value by the first number. The second is the initial value if the key is absent.
-    Incr(i64, Option<i64>),
+    /// Increment the value. `init` and `ttl_ms` apply only if the key is absent.
+    Incr {
+        by: i64,
+        init: Option<i64>,
+        ttl_ms: Option<u64>,
+    },
     /// Append to the value. The number is the maximum length of the new value, in bytes.
     Append(HttpValue, usize),
     /// Set a new time to live, in ms.
@@ -77,7 +85,34 @@ pub(crate) enum WriteOperation {
 
 impl<'a> OperationFields<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self> {
-        request_body::object(text)
+        request_body::object(text).map_err(|error| {
+            // The message of serde would list the fields of all operations.
+            let known = Self::default().fields().map(|(name, _)| name);
+            let names = field_names(text).unwrap_or_default();
+            match names.keys().find(|name| !known.contains(&name.as_str())) {
+                Some(name) => {
+                    bad_request(format!("unknown field `{name:.40}`; /v1/openapi.json lists the fields"))
+                }
+                None => error,
+            }
+        })
+    }
+
+    /// Parses the body of a `PUT`, and recognises a document that was sent without the enclosing `value`.
+    pub(crate) fn parse_put(text: &'a [u8]) -> Result<Self> {
+        let parsed = Self::parse(text);
+        let has_content = match &parsed {
+            Ok(fields) => fields.value.is_some() || fields.value_b64.is_some() || fields.absent.is_some(),
+            Err(_) => field_names(text).is_none_or(|names| {
+                ["value", "value_b64", "absent"].into_iter().any(|name| names.contains_key(name))
+            }),
+        };
+        if !has_content {
+            return Err(bad_request(
+                "the field `value` is missing; send {\"value\": …}, or use /v1/raw to store the body as it is",
+            ));
+        }
+        parsed
     }
 
     pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
@@ -113,7 +148,15 @@ impl<'a> OperationFields<'a> {
 
     pub(crate) fn allow_only(&self, known: &[&str]) -> Result<()> {
         match self.present_fields().find(|name| !known.contains(name)) {
-            Some(name) => Err(bad_request(format!("field {name:?} is not allowed in this operation"))),
+            Some(name @ ("if_version" | "if_absent")) if self.key.is_none() && self.key_b64.is_none() => {
+                Err(bad_request(format!(
+                    "field {name:?} is only allowed in /v1/batch and /v1/txn; use the header If-Match or If-None-Match"
+                )))
+            }
+            Some(name) => Err(bad_request(format!(
+                "field {name:?} is not allowed in this operation, which accepts {}",
+                known.join(", ")
+            ))),
             None => Ok(()),
         }
     }
@@ -134,7 +177,7 @@ impl<'a> OperationFields<'a> {
             .ok_or_else(|| bad_request("the field `op` is required, such as \"incr\" or \"append\""))?;
         let own: &[&str] = match op {
             "set" => &["value", "value_b64", "content_type", "ttl_ms", "tags", "if_absent"],
-            "incr" => &["by", "init"],
+            "incr" => &["by", "init", "ttl_ms"],
             "append" => &["value", "value_b64"],
             "touch" => &["ttl_ms"],
             "delete" | "persist" => &[],
@@ -147,9 +190,7 @@ impl<'a> OperationFields<'a> {
         self.allow_only(&[&["op"], own, others].concat())?;
         match op {
             "set" => self.set(value_bytes_max),
-            "incr" => {
-                Ok(WriteOperation::Incr(integer("by", self.by)?.unwrap_or(1), integer("init", self.init)?))
-            }
+            "incr" => self.incr(),
             "append" => {
                 Ok(WriteOperation::Append(self.suffix()?.check_size(value_bytes_max)?, value_bytes_max))
             }
@@ -157,6 +198,18 @@ impl<'a> OperationFields<'a> {
             "persist" => Ok(WriteOperation::Persist),
             _ => Ok(WriteOperation::Delete),
         }
+    }
+
+    fn incr(&self) -> Result<WriteOperation> {
+        let by = integer("by", self.by)?.unwrap_or(1);
+        let init = integer("init", self.init)?;
+        let ttl_ms = self.ttl_ms.map(|ttl_ms| ttl::required(Some(ttl_ms))).transpose()?;
+        if ttl_ms.is_some() && init.is_none() {
+            return Err(bad_request(
+                "ttl_ms applies to a counter that incr creates, so it requires init, such as 0",
+            ));
+        }
+        Ok(WriteOperation::Incr { by, init, ttl_ms })
     }
 
     fn value(&self) -> Result<HttpValue> {
@@ -177,7 +230,12 @@ impl<'a> OperationFields<'a> {
     }
 
     fn present_fields(&self) -> impl Iterator<Item = &'static str> {
-        let all = [
+        self.fields().into_iter().filter_map(|(name, is_present)| is_present.then_some(name))
+    }
+
+    /// Returns the name of every field, and whether it is present.
+    fn fields(&self) -> [(&'static str, bool); 15] {
+        [
             ("op", self.op.is_some()),
             ("ns", self.ns.is_some()),
             ("key", self.key.is_some()),
@@ -193,8 +251,7 @@ impl<'a> OperationFields<'a> {
             ("init", self.init.is_some()),
             ("if_version", self.if_version.is_some()),
             ("if_absent", self.if_absent.is_some()),
-        ];
-        all.into_iter().filter_map(|(name, is_present)| is_present.then_some(name))
+        ]
     }
 }
 
@@ -205,7 +262,7 @@ impl WriteOperation {
                 Command::Set(Set { key, value, content, expiry, condition })
             }
             Self::Delete => Command::Delete(Delete { key, condition }),
-            Self::Incr(by, init) => Command::Incr(Incr { key, by, init, condition }),
+            Self::Incr { by, init, ttl_ms } => Command::Incr(Incr { key, by, init, ttl_ms, condition }),
             Self::Append(HttpValue { bytes: suffix, content }, bytes_max) => {
                 let len_max = bytes_max as u64;
                 Command::Append(Append { key, suffix, content, len_max, condition })
@@ -214,6 +271,14 @@ impl WriteOperation {
             Self::Persist => Command::Persist(Persist { key, condition }),
         }
     }
+}
+
+/// Returns the field names of a rejected body, or `None` if it is no JSON object or too large to parse again.
+fn field_names(text: &[u8]) -> Option<BTreeMap<String, IgnoredAny>> {
+    if text.len() > EXPLAINED_BODY_BYTES_MAX {
+        return None;
+    }
+    serde_json::from_slice(text).ok()
 }
 
 /// Parses an optional 64-bit integer. `null` counts as absent.
@@ -297,8 +362,11 @@ mod tests {
 
     #[test]
     fn patches() {
-        assert_eq!(patch(r#"{"op":"incr"}"#), Ok(WriteOperation::Incr(1, None)));
-        assert_eq!(patch(r#"{"op":"incr","by":-5,"init":0}"#), Ok(WriteOperation::Incr(-5, Some(0))));
+        assert_eq!(patch(r#"{"op":"incr"}"#), Ok(WriteOperation::Incr { by: 1, init: None, ttl_ms: None }));
+        assert_eq!(
+            patch(r#"{"op":"incr","by":-5,"init":0}"#),
+            Ok(WriteOperation::Incr { by: -5, init: Some(0), ttl_ms: None })
+        );
         assert_eq!(patch(r#"{"op":"append","value":"x"}"#), Ok(WriteOperation::Append(text("x"), MAX)));
         assert_eq!(patch(r#"{"op":"touch","ttl_ms":7}"#), Ok(WriteOperation::Touch(7)));
         assert_eq!(patch(r#"{"op":"persist"}"#), Ok(WriteOperation::Persist));

@@ -13,7 +13,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_state::command::{
-    AcquireLock, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
+    AcquireLock, Branch, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout_at};
@@ -135,22 +135,81 @@ impl Locks<'_> {
         deadline: Instant,
     ) -> Result<WriteOk> {
         loop {
-            let (found, current) = self.read_lock(&fence.lock, deadline).await?;
-            let is_own = |current: &LockInfo| current.fence == fence.number || mutant!(TrustFences);
-            let Some(current) = current.filter(is_own) else {
-                let detail = format!(
-                    "fencing token {} is stale: the lock has expired or has a new owner",
-                    fence.number
-                );
-                return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(found.group));
-            };
-            let watched = current.unchanged(&fence.lock);
+            let watched = self.check_fence(fence, deadline).await?;
             match self.write_atomically(watched, commands.clone(), deadline).await {
                 // The lock was extended or lost; check again.
                 Err(error) if error.kind == ErrorKind::VersionMismatch => {}
                 result => return result,
             }
         }
+    }
+
+    /// Executes an if-then-else transaction if the fencing token is still current.
+    ///
+    /// The fence cannot be one more comparison, because a stale token must prevent both branches. The branch is
+    /// therefore chosen here, and commits in a transaction that watches the lock and the reason for the choice.
+    ///
+    /// # Errors
+    /// `version-mismatch` if the token is stale, and the errors of any write.
+    pub async fn branch_fenced(&self, branch: &Branch, fence: &Fence, deadline: Instant) -> Result<WriteOk> {
+        loop {
+            let mut watched = self.check_fence(fence, deadline).await?;
+            let succeeded = self.compare(&branch.compared, &mut watched, deadline).await?;
+            let commands = if succeeded { &branch.then } else { &branch.otherwise };
+            let result = self.node.write(Command::Txn(Txn::new(watched, commands.clone())), deadline).await?;
+            match result.reply {
+                // The lock or a compared key has changed since it was read.
+                Reply::Rejected(Rejection::VersionMismatch { .. }) => {}
+                Reply::Many(replies) => {
+                    return Ok(WriteOk { reply: Reply::Branched { succeeded, replies }, ..result });
+                }
+                _ => return Ok(result),
+            }
+        }
+    }
+
+    /// Checks a fencing token, and returns the condition under which it remains current.
+    async fn check_fence(&self, fence: &Fence, deadline: Instant) -> Result<Vec<(Key, Condition)>> {
+        let (found, current) = self.read_lock(&fence.lock, deadline).await?;
+        let is_own = |current: &LockInfo| current.fence == fence.number || mutant!(TrustFences);
+        let Some(current) = current.filter(is_own) else {
+            let detail =
+                format!("fencing token {} is stale: the lock has expired or has a new owner", fence.number);
+            return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(found.group));
+        };
+        Ok(current.unchanged(&fence.lock))
+    }
+
+    /// Returns whether all comparisons are true, and adds the conditions that preserve this result to `watched`.
+    async fn compare(
+        &self,
+        compared: &[(Key, Condition)],
+        watched: &mut Vec<(Key, Condition)>,
+        deadline: Instant,
+    ) -> Result<bool> {
+        let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+        let reads: Vec<Read> = compared.iter().map(|(key, _)| read(key)).collect();
+        let results = self.node.inner.requests.reader.read_many(&reads, deadline).await;
+        for ((key, condition), found) in compared.iter().zip(results) {
+            let version = found.map_err(nothing_written)?.entry.map(|entry| entry.version);
+            let stays_false = match (*condition, version) {
+                (Condition::Present, Some(_)) | (Condition::Absent, None) => continue,
+                (Condition::Version(expected), Some(version)) if version == expected => continue,
+                // Versions only grow, so this needs no watch, which a busy key would fail on every attempt.
+                (Condition::Version(expected), Some(version)) if version > expected => return Ok(false),
+                (Condition::Version(_), Some(version)) => Condition::Version(version),
+                (Condition::Version(_) | Condition::Present, None) => Condition::Absent,
+                (Condition::Absent, Some(_)) => Condition::Present,
+                (other, _) => {
+                    let detail = format!("a fenced transaction compares versions or presence, not {other:?}");
+                    return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
+                }
+            };
+            watched.push((key.clone(), stays_false));
+            return Ok(false);
+        }
+        watched.extend_from_slice(compared);
+        Ok(true)
     }
 
     /// Executes the commands atomically if all conditions are met. Returns the first command's reply.

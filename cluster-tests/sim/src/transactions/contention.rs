@@ -58,7 +58,8 @@ pub(crate) fn check_contention(run: &mut Run) -> Result<(), Violation> {
 }
 
 async fn increment_until(node: &ClusterNode, keys: Vec<Key>, is_done: &AtomicBool) -> Result<()> {
-    let increment = |key| Command::Incr(Incr { key, by: 1, init: Some(0), condition: Condition::None });
+    let increment =
+        |key| Command::Incr(Incr { key, by: 1, init: Some(0), ttl_ms: None, condition: Condition::None });
     let txn = Txn::new(Vec::new(), keys.into_iter().map(increment).collect());
     while !is_done.load(Ordering::Relaxed) {
         node.commit(txn.clone(), None, None, Instant::now() + TIMEOUT).await?;

@@ -441,8 +441,8 @@ fn classic() -> impl Strategy<Value = Command> {
         2 => (key(), ttl_ms(), condition())
             .prop_map(|(key, ttl_ms, condition)| Command::Touch(Touch { key, ttl_ms, condition })),
         1 => (key(), condition()).prop_map(|(key, condition)| Command::Persist(Persist { key, condition })),
-        3 => (key(), any::<i64>(), option::of(-3..3i64), condition())
-            .prop_map(|(key, by, init, condition)| Command::Incr(Incr { key, by, init, condition })),
+        3 => (key(), any::<i64>(), option::of(-3..3i64), option::of(ttl_ms()), condition())
+            .prop_map(|(key, by, init, ttl_ms, condition)| Command::Incr(Incr { key, by, init, ttl_ms, condition })),
         3 => (key(), value(), content(), len_max(), condition()).prop_map(
             |(key, suffix, content, len_max, condition)| Command::Append(Append { key, suffix, content, len_max, condition })
         ),

@@ -136,7 +136,7 @@ mod tests {
     }
 
     fn incr(condition: Condition) -> Command {
-        Command::Incr(Incr { key: Key::new(0, b"k").unwrap(), by: 1, init: Some(0), condition })
+        Command::Incr(Incr { key: Key::new(0, b"k").unwrap(), by: 1, init: Some(0), ttl_ms: None, condition })
     }
 
     fn apply(map: &mut TtlMap, time_ms: u64, command: &Command) -> Reply {

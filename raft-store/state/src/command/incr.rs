@@ -7,12 +7,11 @@ use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Content, Growth, Rejection, Reply, Written};
+use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written};
 use crate::decimal;
-use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
-/// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
-/// of [`super::Expiry::Default`].
+/// Increment an integer. The content type and deadline are preserved. A new key is JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incr {
     /// The key.
@@ -21,6 +20,9 @@ pub struct Incr {
     pub by: i64,
     /// The number that an absent key counts as. If it is `None`, an absent key is rejected as `Missing`.
     pub init: Option<i64>,
+    /// The TTL of a key that the command creates. It gets no jitter, which would shorten the window of a rate
+    /// limiter. With `None`, a new key gets the deadline of [`Expiry::Default`].
+    pub ttl_ms: Option<u64>,
     /// The precondition that the key must meet to be incremented.
     pub condition: Condition,
 }
@@ -53,13 +55,19 @@ impl CommandKind for Incr {
         let text = Bytes::from(self.sum(current)?.to_string());
         let content = current.map_or(Content::Json, |found| found.record.uncompressed_content());
         let stamp = current.map(|found| found.record.stamp);
-        let written = map.write_value(at, stamp, &content, RecordValue::Borrowed(&text))?;
+        let expiry = match self.ttl_ms {
+            Some(ttl_ms) if stamp.is_none() => Expiry::AfterMs(ttl_ms),
+            _ => Expiry::Keep,
+        };
+        let deadline = map.keyspace.deadline(at, expiry, stamp);
+        let change = Change::new(&content, RecordValue::Borrowed(&text), stamp, deadline, map.time_ms());
+        let written = map.write(at, change)?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
     }
 }
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
-/// JSON and gets the deadline of [`super::Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
+/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
 /// with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncrFloat {

@@ -65,6 +65,7 @@ mod tests {
             key: key.clone(),
             by: 1,
             init: Some(0),
+            ttl_ms: None,
             condition
         })]));
         assert!(!lease_survives(&[Command::Flush(Flush::all_slots(Some(7)))]));

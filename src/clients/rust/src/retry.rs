@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, ResponseBody, encode};
 
-/// The header with a key that is too long for the path, in base64.
+/// The header with a key that is empty or too long for the path, in base64.
 const KEY: HeaderName = HeaderName::from_static("x-quorate-key");
 /// The longest key that is sent in the path. A URL has at most 64 KiB, and percent-encoding may triple the key.
 const PATH_KEY_BYTES_MAX: usize = 16 << 10;
@@ -56,7 +56,7 @@ impl ApiRequest {
     /// Creates a request for one key under `/v1/kv`. `query` is empty or begins with `?`.
     pub fn for_key(method: Method, namespace: &str, key: &[u8], query: &str) -> Self {
         let path = |key: &[u8]| format!("/v1/kv/{}/{}{query}", encode(namespace.as_bytes()), encode(key));
-        let request = if key.len() <= PATH_KEY_BYTES_MAX {
+        let request = if (1..=PATH_KEY_BYTES_MAX).contains(&key.len()) {
             Self::new(method, path(key))
         } else {
             Self::new(method, path(&[])).header(KEY, BASE64.encode(key))

@@ -15,7 +15,7 @@ use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
 
 fn incr(name: &str, by: i64) -> Command {
-    Command::Incr(Incr { key: key(name), by, init: Some(0), condition: Condition::None })
+    Command::Incr(Incr { key: key(name), by, init: Some(0), ttl_ms: None, condition: Condition::None })
 }
 
 async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {

@@ -33,7 +33,7 @@ fn counter(number: usize) -> Key {
 }
 
 fn add(key: Key) -> Command {
-    Command::Incr(Incr { key, by: 1, init: Some(0), condition: Condition::None })
+    Command::Incr(Incr { key, by: 1, init: Some(0), ttl_ms: None, condition: Condition::None })
 }
 
 async fn read(node: &ClusterNode, key: Key, consistency: Consistency) -> Result<ReadOk> {

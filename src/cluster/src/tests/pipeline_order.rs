@@ -17,7 +17,7 @@ use super::txn::one_of_each_group;
 use crate::ClusterNode;
 
 fn incr(key: &Key) -> Command {
-    Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition: Condition::None })
+    Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), ttl_ms: None, condition: Condition::None })
 }
 
 fn get(key: &Key) -> Command {

@@ -125,8 +125,9 @@ async fn transfers_between_groups_keep_the_sum() {
     let accounts: Vec<Key> = (0..ACCOUNTS).map(|n| key(&format!("account:{n}"))).collect();
     let full = accounts.iter().map(|key| set(key, "100")).collect();
     harness::write(cluster.at(1), Command::Txn(txn(&[], full))).await.unwrap();
-    let add =
-        |key: &Key, by| Command::Incr(Incr { key: key.clone(), by, init: None, condition: Condition::None });
+    let add = |key: &Key, by| {
+        Command::Incr(Incr { key: key.clone(), by, init: None, ttl_ms: None, condition: Condition::None })
+    };
     let movers = (1..=3).map(|id| {
         let (node, accounts) = (cluster.at(id).clone(), accounts.clone());
         tokio::spawn(async move {
@@ -245,7 +246,7 @@ fn increments(keys: &[Key], found: &[quorate_node::ReadOk]) -> Txn {
 }
 
 fn increment(key: &Key) -> Command {
-    Command::Incr(Incr { key: key.clone(), by: 1, init: None, condition: Condition::None })
+    Command::Incr(Incr { key: key.clone(), by: 1, init: None, ttl_ms: None, condition: Condition::None })
 }
 
 async fn read_all(node: &ClusterNode, keys: &[Key]) -> Vec<quorate_node::ReadOk> {

@@ -55,7 +55,7 @@ fn decrby(context: &Context, args: &[Bytes]) -> PlanResult {
 fn add(context: &Context, name: &[u8], by: i64) -> PlanResult {
     let key = key(context, name)?;
     let condition = Condition::None;
-    let command = Command::Incr(Incr { key, by, init: Some(0), condition });
+    let command = Command::Incr(Incr { key, by, init: Some(0), ttl_ms: None, condition });
     Ok(write_one(command, |reply| match reply {
         Reply::Written(written) => {
             let sum = written.value.as_deref().and_then(parse_integer);

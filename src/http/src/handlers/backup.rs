@@ -22,6 +22,7 @@ use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
 
 use super::mirror;
+use super::operations::AdminRequest;
 use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
@@ -46,7 +47,7 @@ pub(crate) struct ImportedView {
 /// Streams a backup. If the request body is the header of a full backup, the backup is incremental.
 pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
+    let deadline = Query::parse(parts.uri.query())?.deadline()?;
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let since: Option<BackupHead> = if text.is_empty() { None } else { Some(request_body::object(&text)?) };
     let backup = app.node.backups().start(since, deadline).await?;
@@ -57,28 +58,27 @@ pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    Query::parse(request.uri().query())?.deadline()?;
     let schedule = app.node.backups().schedule();
     let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
     json(&schedule.ok_or_else(none)?)
 }
 
 pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
-    let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    let schedule: BackupSchedule = request_body::read_object(&app, request, deadline).await?;
-    let schedule = app.node.backups().set_schedule(Some(schedule)).await?;
+    let admin = AdminRequest::parse(request.uri())?;
+    let schedule: BackupSchedule = request_body::read_object(&app, request, admin.deadline).await?;
+    let schedule = admin.with_deadline(app.node.backups().set_schedule(Some(schedule))).await?;
     json(&schedule)
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    app.node.backups().set_schedule(None).await?;
+    let admin = AdminRequest::parse(request.uri())?;
+    admin.with_deadline(app.node.backups().set_schedule(None)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (name, query, deadline) =
-        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE, &["replace", "timeout"])?;
+    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
@@ -97,8 +97,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (name, query, deadline) =
-        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE, &["replace", "timeout"])?;
+    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name)?;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
@@ -111,10 +110,10 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
 
 /// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary arguments.
 pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
-    let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    let admin = AdminRequest::parse(request.uri())?;
     let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
     let caller = auth::caller(request.extensions())?;
-    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, admin.deadline).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
     let redis = app.node.resp_bridge().redis();
@@ -122,7 +121,7 @@ pub(crate) async fn import_functions(State(app): State<AppState>, request: Reque
     // A transaction, so that a refused `SELECT` cannot send the library to another database.
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
-    let replies = redis.run_json(commands).await;
+    let replies = admin.with_deadline(async { Ok(redis.run_json(commands).await) }).await?;
     match replies.iter().find_map(|reply| reply.get("error")?.as_str()) {
         None => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(reply) => Err(function_error(reply).into()),

@@ -25,7 +25,7 @@ use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
-use crate::{AppState, idempotency, request_body, response};
+use crate::{AppState, request_body, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -70,13 +70,11 @@ struct Results {
 
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let query =
-        Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness", "values", "preview"])?;
+    let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline()?;
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
-    idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = request_body::object(&text)?;

@@ -22,7 +22,7 @@ pub(crate) async fn livez() -> impl IntoResponse {
 
 /// `GET /readyz`: returns 200 or 503, and with `?verbose` the result of every check.
 pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> ApiResult {
-    let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
+    let verbose = Query::parse(request.uri().query())?.flag("verbose")?;
     let may_see = auth::authorize_health_details(request.extensions());
     match (verbose, may_see) {
         (true, Err(error)) => Err(error.into()),
@@ -40,7 +40,7 @@ fn without_details(view: ReadyView) -> ReadyView {
 
 /// `GET /readyz` during startup: returns 503 and the startup progress.
 pub(crate) async fn readyz_starting(State(starting): State<Starting>, request: Request) -> ApiResult {
-    let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
+    let verbose = Query::parse(request.uri().query())?.flag("verbose")?;
     readiness(verbose, &starting.ready())
 }
 

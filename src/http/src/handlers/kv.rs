@@ -14,6 +14,7 @@ use crate::{AppState, etag, key_path, request_body, response};
 pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let namespace = key_path::parse_namespace(parts.uri.path())?;
+    app.node.namespace(&namespace).map_err(|error| key_path::explain_namespaces(error, parts.uri.path()))?;
     scan::scan(&app, &namespace, &parts).await
 }
 
@@ -33,7 +34,7 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
 
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts)?;
     let condition = etag::put_condition(&parts.headers)?;
     if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
@@ -41,7 +42,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     let text =
         request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
             .await?;
-    let fields = OperationFields::parse(&text)?;
+    let fields = OperationFields::parse_put(&text)?;
     if let Some((ttl_ms, tags)) = fields.absent()? {
         return key_request.write_absent(&app, ttl_ms, tags, condition).await;
     }
@@ -52,7 +53,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
 
 pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts)?;
     let condition = etag::match_condition(&parts.headers)?;
     if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
@@ -66,7 +67,7 @@ pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiR
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts)?;
     let condition = etag::match_condition(&parts.headers)?;
     match key_request.redirect(&app.node, &parts)? {
         Some(redirect) => Ok(redirect),

@@ -69,8 +69,8 @@ struct LockRequest {
 }
 
 impl LockRequest {
-    fn parse(node: &ClusterNode, parts: &Parts, known: &[&str]) -> Result<Self> {
-        let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
+    fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
+        let query = Query::parse(parts.uri.query())?;
         let text = |index| text_segment(&parts.uri, index);
         let unknown = || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not valid UTF-8");
         let namespace = node.namespace(&text(NAMESPACE_SEGMENT).ok_or_else(unknown)?)?;
@@ -95,7 +95,7 @@ impl LockRequest {
 
 pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts, &[]).map_err(Error::without_outcome)?;
+    let lock_request = LockRequest::parse(&app.node, &parts).map_err(Error::without_outcome)?;
     let deadline = lock_request.query.deadline().map_err(Error::without_outcome)?;
     let free = || Error::of_read(ErrorKind::Miss, "the lock is not held");
     let lock = app.node.locks().get(&lock_request.key, deadline).await?.ok_or_else(free)?;
@@ -104,7 +104,7 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
 
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts, &["wait"])?;
+    let lock_request = LockRequest::parse(&app.node, &parts)?;
     let deadline = lock_request.query.deadline()?;
     let wait = lock_request.query.wait("wait")?.unwrap_or(Duration::ZERO);
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
@@ -128,7 +128,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;
+    let lock_request = LockRequest::parse(&app.node, &parts)?;
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app.node.locks().release(&lock_request.key, owner, lock_request.query.deadline()?).await?;

@@ -29,7 +29,6 @@ use crate::write_request::non_null;
 use crate::{AppState, request_body};
 
 const NAMESPACE_SEGMENT: usize = 2;
-const QUERY: [&str; 4] = ["from", "gone", "parts", "timeout"];
 /// The header that reports how many of the requested keys a response covers.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
 /// The header that lists the indexes of the requested keys whose values are too large for the response.
@@ -74,7 +73,7 @@ pub(crate) struct MergedView {
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    parse_namespace_request(&app, &request, KeyAccess::READ, &QUERY)?;
+    parse_namespace_request(&app, &request, KeyAccess::READ)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
@@ -83,7 +82,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::READ, &QUERY)?;
+    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::READ)?;
     let only_gone = query.flag("gone")?;
     let requested: StatesRequest = request_body::read_object(&app, request, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
@@ -128,7 +127,7 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 }
 
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::WRITE, &QUERY)?;
+    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
     let counts = if is_mirrored_part(&body) {
@@ -145,10 +144,9 @@ pub(crate) fn parse_namespace_request(
     app: &AppState,
     request: &Request,
     access: KeyAccess,
-    known: &[&'static str],
 ) -> Result<(String, Query, Instant)> {
     let name = namespace_name(request)?;
-    let query = Query::parse(request.uri().query(), known)?;
+    let query = Query::parse(request.uri().query())?;
     let deadline = query.deadline()?;
     let caller = auth::caller(request.extensions())?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);

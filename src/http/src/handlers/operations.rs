@@ -37,9 +37,9 @@ pub(crate) struct Operations {
 }
 
 impl AdminRequest {
-    /// Parses the query. `known` lists the parameters that are allowed in addition to `timeout`.
-    pub(crate) fn parse(uri: &Uri, known: &[&str]) -> Result<Self> {
-        let query = Query::parse(uri.query(), &[&["timeout"], known].concat())?;
+    /// Parses the query.
+    pub(crate) fn parse(uri: &Uri) -> Result<Self> {
+        let query = Query::parse(uri.query())?;
         query.wait("wait")?;
         let deadline = query.deadline()?;
         Ok(Self { query, deadline })
@@ -109,18 +109,18 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let admin = AdminRequest::parse(request.uri())?;
     json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let admin = AdminRequest::parse(request.uri())?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
     json(&admin.with_deadline(app.node.operations().get(&id)).await?)
 }
 
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let admin = AdminRequest::parse(request.uri())?;
     let id = operation_id(request.uri())?;
     json(&admin.with_deadline(app.node.operations().cancel(&id)).await?)
 }
@@ -130,7 +130,7 @@ fn operation_id(uri: &Uri) -> Result<String> {
     id.ok_or_else(|| {
         Error::not_applied(
             ErrorKind::UnknownOperation,
-            "invalid admin operation id; see `quorate operation list`",
+            "invalid admin operation id; see GET /v1/operations (`quorate operation list`)",
         )
     })
 }

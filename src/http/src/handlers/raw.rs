@@ -38,7 +38,7 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
 
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts, &["ttl", "keep_tags"])?;
+    let key_request = KeyRequest::parse(&app.node, &parts)?;
     let condition = etag::put_condition(&parts.headers)?;
     reject_content_encoding(&parts.headers)?;
     let expiry = expiry(&key_request.query, &parts.headers)?;

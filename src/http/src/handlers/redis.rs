@@ -16,7 +16,7 @@ use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json_with;
 use crate::value_encoding::decode_base64;
-use crate::{AppState, idempotency, request_body};
+use crate::{AppState, request_body};
 
 const ENCODING: &str = "upstash-encoding";
 
@@ -43,8 +43,8 @@ async fn execute(
     parse: impl Fn(Value) -> Result<Vec<Vec<Bytes>>>,
 ) -> Result<Vec<Value>> {
     let (parts, body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    idempotency::reject_idempotency_key(&parts.headers)?;
+    let query = Query::parse(parts.uri.query())?;
+    let deadline = query.deadline()?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
@@ -52,7 +52,13 @@ async fn execute(
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     let base64 = parts.headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
-    Ok(redis.run_json(JsonCommands { caller, commands, is_transaction, base64 }).await)
+    let replies = redis.run_json(JsonCommands { caller, commands, is_transaction, base64 });
+    // By default, each command has the timeout that it has on the Redis port.
+    let Some(timeout) = query.wait("timeout")? else { return Ok(replies.await) };
+    tokio::time::timeout(timeout, replies).await.map_err(|_| {
+        let detail = format!("the commands did not finish within {timeout:?}; they may still take effect");
+        Error::unknown(ErrorKind::Timeout, detail)
+    })
 }
 
 fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {

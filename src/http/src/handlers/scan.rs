@@ -34,8 +34,7 @@ struct ScanBody<'a> {
 }
 
 pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiResult {
-    let known = ["prefix", "limit", "cursor", "values", "consistency", "timeout"];
-    let query = Query::parse(parts.uri.query(), &known)?;
+    let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline()?;
     let (consistency, _) = query.freshness()?;
     let scan = Scan {

@@ -2,20 +2,21 @@
 //! atomically even across groups.
 //!
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
-//! condition fails, the others still execute.
+//! condition fails, the others still execute. With a stale `X-Quorate-Fence`, neither list executes.
 
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_auth::Caller;
 use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::WriteOk;
+use quorate_node::{Fence, WriteOk};
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
+use crate::key_request::parse_fence;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult, bad_request};
@@ -63,7 +64,7 @@ struct TxnResponse {
 
 pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let query = Query::parse(parts.uri.query(), &["timeout"])?;
+    let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline()?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
@@ -76,11 +77,28 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
     let command = Command::Branch(command);
     caller.check_command(&command)?;
-    let result = match idempotency::parse_idempotency_key(&parts.headers, &caller)? {
-        Some(name) => app.node.write_idempotent(command, &name, deadline).await?,
-        None => app.node.write(command, deadline).await?,
+    let fence = fence_of(&parts.headers, &caller, &command)?;
+    let result = match (fence, idempotency::parse_idempotency_key(&parts.headers, &caller)?, command) {
+        (None, None, command) => app.node.write(command, deadline).await?,
+        (None, Some(name), command) => app.node.write_idempotent(command, &name, deadline).await?,
+        (Some(fence), None, Command::Branch(branch)) => {
+            app.node.locks().branch_fenced(&branch, &fence, deadline).await?
+        }
+        _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
     };
     respond(result, then, otherwise)
+}
+
+/// Parses the fence of a transaction. As for a single key, the lock is in the namespace of the keys.
+fn fence_of(headers: &HeaderMap, caller: &Caller, command: &Command) -> Result<Option<Fence>> {
+    let mut namespaces = command.keys().map(Key::namespace);
+    let no_key = || bad_request("a transaction requires at least one comparison or operation");
+    let namespace = namespaces.next().ok_or_else(no_key)?;
+    let fence = parse_fence(headers, caller, namespace)?;
+    if fence.is_some() && namespaces.any(|other| other != namespace) {
+        return Err(bad_request("with X-Quorate-Fence, all keys must be in the namespace of the lock"));
+    }
+    Ok(fence)
 }
 
 fn operations(

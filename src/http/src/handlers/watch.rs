@@ -146,8 +146,7 @@ fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
     let name = text_segment(&parts.uri, NAMESPACE_SEGMENT);
     let name = name.ok_or_else(|| bad_request("the namespace is not percent-encoded UTF-8"))?;
     let namespace = node.namespace(&name)?;
-    let query =
-        Query::parse(parts.uri.query(), &["prefix", "key", "values", "progress", "after", "for", "timeout"])?;
+    let query = Query::parse(parts.uri.query())?;
     let key = query.get("key").map(|key| Key::new(namespace, key.as_bytes())).transpose();
     let key = key.map_err(|error| Error::of_read(ErrorKind::BadKey, error.to_string()))?;
     let header = parts.headers.get(LAST_EVENT_ID).map(HeaderValue::to_str).transpose();

@@ -4,6 +4,7 @@
 pub(crate) mod auth;
 pub(crate) mod client_memory;
 pub(crate) mod csrf;
+pub(crate) mod inputs;
 pub(crate) mod linger;
 
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 //!
 //! The binary embeds `docs/openapi.json`. This module's tests generate that file from the error table, the
 //! limits, and the schemas derived from the handlers' types, so the generator is test-only code. The router
-//! refuses to serve an undocumented path, a test checks that every documented path is served, and the
+//! refuses undocumented paths and inputs, a test checks that every documented path is served, and the
 //! contract test (`cluster-tests/compat/contract`) checks responses against the document.
 //!
 //! To document a new endpoint, add a `document.add(…)` call next to those of related endpoints.
@@ -11,6 +11,7 @@
 mod document;
 #[cfg(test)]
 mod headers;
+mod inputs;
 #[cfg(test)]
 mod operation_builder;
 #[cfg(test)]
@@ -24,28 +25,16 @@ mod schemas;
 #[cfg(test)]
 mod tests;
 
-use std::sync::LazyLock;
-
 use axum::http::header;
 use axum::response::IntoResponse;
-use serde_json::Value;
+
+pub(crate) use self::inputs::route_inputs;
 
 const TEXT: &str = include_str!("../../../../docs/openapi.json");
-
-static DESCRIPTION: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(TEXT).expect("the generated OpenAPI document is valid JSON"));
 
 /// Returns the OpenAPI document as JSON.
 pub fn openapi() -> &'static str {
     TEXT
-}
-
-/// Returns whether a route is documented. The empty-key route counts as the `{key}` route, and a wildcard
-/// counts as one parameter.
-pub(crate) fn describes(route: &str) -> bool {
-    let path = route.replace("{*", "{");
-    let path = if path.ends_with('/') { path + "{key}" } else { path };
-    DESCRIPTION["paths"].get(&path).is_some()
 }
 
 /// `GET /v1/openapi.json`. Works before the node has joined a cluster.

@@ -34,7 +34,7 @@ const PATH_PARAMETERS: [Parameter; 6] = [
     path("ns", "The namespace; `default` always exists", || json!({ "type": "string", "minLength": 1 })),
     path(
         "key",
-        "The key, percent-encoded; at most 64 KiB once decoded. If it is too long for a URL, leave it empty and \
+        "The key, percent-encoded; at most 64 KiB once decoded. If it is empty or too long for a URL, omit it and \
          send it in base64 in the header `X-Quorate-Key`",
         || json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX }),
     ),

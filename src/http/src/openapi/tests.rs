@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
 use super::document::Document;
 use super::*;
+
+static DESCRIPTION: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(TEXT).expect("the generated OpenAPI document is valid JSON"));
 
 /// Recursively collects the values of all keys called `name`.
 fn all<'a>(name: &str, value: &'a Value, found: &mut Vec<&'a Value>) {
@@ -71,6 +75,7 @@ fn operation_ids_are_unique_and_links_resolve() {
 
 #[test]
 fn undocumented_paths_are_detected() {
+    let describes = |route| route_inputs(route).is_some();
     assert!(describes("/livez") && describes("/v1/kv/{ns}/") && describes("/v1/raw/{ns}/{*key}"));
     assert!(!describes("/v1/none") && !describes("/v1/raw/{ns}"));
 }

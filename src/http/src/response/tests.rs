@@ -50,7 +50,13 @@ fn written(created: bool, value: Option<&'static str>) -> Reply {
 }
 
 fn incr() -> Command {
-    Command::Incr(Incr { key: namespaced_key(b"k").key, by: 1, init: None, condition: Condition::None })
+    Command::Incr(Incr {
+        key: namespaced_key(b"k").key,
+        by: 1,
+        init: None,
+        ttl_ms: None,
+        condition: Condition::None,
+    })
 }
 
 fn delete() -> Command {

@@ -146,3 +146,29 @@ async fn request_id_is_echoed_or_generated() {
     );
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn common_mistakes_are_explained() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let value = r#"{"value":1}"#;
+    for (method, path, body, status, remedy) in [
+        ("PUT", "/v1/kv/default/", value, 400, "X-Quorate-Key"),
+        ("DELETE", "/v1/raw/default/", "", 400, "X-Quorate-Key"),
+        ("PUT", "/v1/kv/foo", value, 405, "try /v1/kv/default/foo"),
+        ("GET", "/v1/kv/foo", "", 404, "try /v1/kv/default/foo"),
+        ("PUT", "/v1/raw/foo", value, 404, "try /v1/raw/default/foo"),
+        ("PUT", PATH, r#"{"name":"Ann"}"#, 400, "`value` is missing"),
+        ("PUT", PATH, r#"{"value":1,"ttl":1}"#, 400, "unknown field `ttl`;"),
+        ("PUT", PATH, r#"{"value":1,"if_version":3}"#, 400, "If-Match"),
+        ("DELETE", PATH, r#"{"if_version":3}"#, 400, "If-Match"),
+        ("PATCH", PATH, r#"{"op":"incr","ttl_ms":1}"#, 400, "requires init"),
+    ] {
+        let response = client.send(method, path, &[], body).await;
+        assert_eq!(response.status, status, "{response:?}");
+        assert!(String::from_utf8_lossy(&response.body).contains(remedy), "{response:?}");
+    }
+    let written = client.send("PUT", "/v1/kv/default/", &[("X-Quorate-Key", "")], value).await.json(201);
+    assert_eq!(written["key"], "");
+    cluster.stop().await;
+}

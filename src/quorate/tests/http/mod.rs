@@ -8,6 +8,7 @@ mod connections;
 mod csrf;
 mod fill_lease;
 mod health;
+mod ignored_inputs;
 mod invalidate;
 mod kv;
 mod limits;

@@ -14,6 +14,8 @@ async fn replies_use_the_upstash_format() {
     assert_eq!(one(json!(["MGET", "a", "none"])).await.json(200), json!({"result": ["6", null]}));
     let script = "return redis.call('GET', KEYS[1])";
     assert_eq!(one(json!(["EVAL", script, 1, "a"])).await.json(200), json!({"result": "6"}));
+    let flagged = format!("#!lua flags=allow-key-locking\n{script}");
+    assert_eq!(one(json!(["EVAL", flagged, 1, "a"])).await.json(200), json!({"result": "6"}));
     let refused = one(json!(["INCR"])).await.json(400);
     assert_eq!(refused, json!({"error": "ERR wrong number of arguments for 'incr' command"}));
 

@@ -90,3 +90,21 @@ async fn an_expired_key_is_a_miss_and_stays_one() {
     assert_eq!(client.delete(PATH).await.json(200)["deleted"], false);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incr_sets_the_ttl_only_of_a_key_that_it_creates() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let incr = async |key: &str, ttl_ms: u64| {
+        let body = format!(r#"{{"op":"incr","init":0,"ttl_ms":{ttl_ms}}}"#);
+        client.patch(&format!("/v1/kv/default/{key}"), &body).await
+    };
+    assert_eq!(incr("new", 600_000).await.json(200)["expires_in_ms"], 600_000);
+    let second = incr("new", 900_000).await.json(200);
+    assert_eq!(second["value"], 2);
+    assert!(second["expires_in_ms"].as_u64().unwrap() <= 600_000, "{second}");
+    client.put("/v1/kv/default/old", r#"{"value":1}"#).await.json(201);
+    assert!(incr("old", 600_000).await.json(200)["expires_in_ms"].is_null());
+    incr("new", 0).await.not_applied(422, "invalid-value");
+    cluster.stop().await;
+}

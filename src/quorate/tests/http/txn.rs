@@ -112,3 +112,94 @@ async fn invalid_transaction_is_rejected_as_a_whole() {
     client.get("/v1/kv/default/a").await.problem(404, "miss");
     cluster.stop().await;
 }
+
+/// Acquires the lock `job`, and returns the value for `X-Quorate-Fence`.
+async fn acquire(client: &Client) -> String {
+    let lock = client.put("/v1/locks/default/job", r#"{"owner":"a","ttl_ms":600000}"#).await.json(200);
+    format!("job={}", lock["fence"])
+}
+
+async fn run_fenced(client: &Client, fence: &str, body: &Value) -> HttpResponse {
+    client.send("POST", "/v1/txn?timeout=60s", &[("X-Quorate-Fence", fence)], body.to_string()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fence_guards_both_branches() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let fence = acquire(client).await;
+    let version =
+        client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201)["version"].as_u64().unwrap();
+    let set = |value: bool| json!([{"op": "set", "key": "b", "value": value}]);
+    for (comparison, expected) in [
+        (json!({"key": "a", "version": version}), true),
+        (json!({"key": "a", "version": version - 1}), false),
+        (json!({"key": "a", "version": version + 1}), false),
+        (json!({"key": "a", "present": true}), true),
+        (json!({"key": "a", "present": false}), false),
+        (json!({"key": "none", "version": 0}), false),
+        (json!({"key": "none", "present": false}), true),
+        (json!({"key": "none", "present": true}), false),
+    ] {
+        let body = json!({"compare": [comparison], "then": set(true), "else": set(false)});
+        assert_eq!(run(client, body.clone()).await.json(200)["succeeded"], expected, "{body}");
+        client.delete("/v1/kv/default/b").await.json(200);
+        run_fenced(client, "job=999999", &body).await.not_applied(412, "version-mismatch");
+        assert_eq!(statuses(&run_fenced(client, &fence, &body).await.json(200)), [201], "{body}");
+        assert_eq!(client.get("/v1/kv/default/b").await.json(200)["value"], expected, "{body}");
+        let only_compare = json!({"compare": body["compare"]});
+        assert_eq!(
+            run_fenced(client, &fence, &only_compare).await.json(200)["succeeded"],
+            expected,
+            "{body}"
+        );
+    }
+    client.put("/v1/namespaces/other", "{}").await.json(200);
+    let mixed = json!({"then": set(true), "else": [{"op": "delete", "ns": "other", "key": "a"}]});
+    run_fenced(client, &fence, &mixed).await.not_applied(400, "bad-request");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_fenced_transaction_commits_after_the_release_of_its_lock() {
+    let cluster = Cluster::of(3).await;
+    let client = cluster.client(0);
+    // These keys are in different groups.
+    let increments = ["a", "b", "c"].map(|key| json!({"op": "incr", "key": key, "init": 0}));
+    let mut committed = 0;
+    for round in 0..10 {
+        let fence = acquire(client).await;
+        let comparison = json!({"key": "none", "present": round % 2 == 0});
+        let body = json!({"compare": [comparison], "then": increments, "else": increments});
+        let has_written = tokio::sync::Notify::new();
+        let write_until_stale = async |writer: usize| {
+            let mut count = 0;
+            loop {
+                let response = run_fenced(cluster.client(writer % 3), &fence, &body).await;
+                if response.status == 412 {
+                    return count;
+                }
+                response.json(200);
+                count += 1;
+                has_written.notify_one();
+            }
+        };
+        let release = async {
+            has_written.notified().await;
+            let operations = json!([{"op": "delete", "key": "lock:job"}, {"op": "get", "key": "a"}]);
+            run(client, json!({"then": operations})).await.json(200)
+        };
+        let (counts, released) =
+            tokio::join!(futures_util::future::join_all((0..4).map(write_until_stale)), release);
+        committed += counts.iter().sum::<u64>();
+        assert_eq!(released["results"][1]["value"], committed, "round {round}");
+    }
+    let mut groups = std::collections::BTreeSet::new();
+    for key in ["a", "b", "c"] {
+        let response = client.get(&format!("/v1/kv/default/{key}")).await;
+        assert_eq!(response.json(200)["value"], committed);
+        groups.insert(response.header("x-quorate-group").to_owned());
+    }
+    assert!(groups.len() > 1);
+    cluster.stop().await;
+}

@@ -108,7 +108,13 @@ fn flush_removes_locked_keys_on_unlock() {
         fixture.run(set("old"));
         fixture.run(prepare(vec![
             get(k()),
-            Command::Incr(Incr { key: other(), by: 1, init: Some(0), condition: Condition::None }),
+            Command::Incr(Incr {
+                key: other(),
+                by: 1,
+                init: Some(0),
+                ttl_ms: None,
+                condition: Condition::None,
+            }),
         ]));
         fixture.run(Command::Flush(Flush::all_slots(Some(0))));
         assert!(

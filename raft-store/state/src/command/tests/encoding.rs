@@ -45,7 +45,7 @@ fn command_encoding_is_stable() {
         (set("v"), b"\x01\x03\0\0k\0\x01\0\x01v"),
         (touch(5, Condition::Present), b"\x03\x03\0\0k\x05\x02"),
         (persist(Condition::None), b"\x04\x03\0\0k\0"),
-        (incr(-1, Some(2)), b"\x05\x03\0\0k\x01\x01\x04\0"),
+        (incr(-1, Some(2)), b"\x05\x03\0\0k\x01\x01\x04\0\0"),
         (append(b"ab", Content::Text), b"\x06\x03\0\0k\0\x80\x80\x80\x80\x80\x20\x02\x02ab"),
     ];
     for (command, bytes) in cases {

@@ -83,7 +83,7 @@ fn persist(condition: Condition) -> Command {
 }
 
 fn incr(by: i64, init: Option<i64>) -> Command {
-    Command::Incr(Incr { key: k(), by, init, condition: Condition::None })
+    Command::Incr(Incr { key: k(), by, init, ttl_ms: None, condition: Condition::None })
 }
 
 fn append(suffix: &[u8], content: Content) -> Command {

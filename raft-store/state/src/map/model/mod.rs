@@ -425,7 +425,7 @@ impl Model {
             len: 0,
             content: Content::Json,
             version: 0,
-            deadline: self.default_deadline(&c.key),
+            deadline: c.ttl_ms.map(|ms| self.after(ms)).or(self.default_deadline(&c.key)),
             created_ms: self.time_ms,
             modified_ms: 0,
         };

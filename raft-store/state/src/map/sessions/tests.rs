@@ -21,7 +21,7 @@ fn key() -> Key {
 }
 
 fn incr() -> Command {
-    Command::Incr(Incr { key: key(), by: 1, init: Some(0), condition: Condition::None })
+    Command::Incr(Incr { key: key(), by: 1, init: Some(0), ttl_ms: None, condition: Condition::None })
 }
 
 fn recover(sequence: u64) -> Command {

@@ -742,7 +742,7 @@ mod tests {
         scratch.add(&key("absent"), None, 100);
         let condition = Condition::None;
         for _ in 0..2 {
-            let incr = Incr { key: key("counted"), by: 1, init: None, condition };
+            let incr = Incr { key: key("counted"), by: 1, init: None, ttl_ms: None, condition };
             assert!(matches!(scratch.run(&Command::Incr(incr)), Reply::Written(_)));
         }
         scratch.run(&Command::Delete(Delete { key: key("gone"), condition }));

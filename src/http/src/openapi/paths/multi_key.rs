@@ -1,7 +1,7 @@
 //! OpenAPI operations on multiple keys: scan, watch, invalidation, batches and transactions.
 
 use quorate_common::error::ErrorKind::{
-    BadKey, DiskFull, InvalidValue, QueueFull, QuotaExceeded, UnknownNamespace,
+    BadKey, DiskFull, InvalidValue, QueueFull, QuotaExceeded, UnknownNamespace, VersionMismatch,
 };
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::openapi::document::Document;
 use crate::openapi::headers::{CONSISTENCY as CONSISTENT, GROUP, STALENESS, TIME};
 use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{
-    AFTER, CONSISTENCY, CURSOR, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX,
+    AFTER, CONSISTENCY, CURSOR, FENCE, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX,
     PREVIEW, PROGRESS, STREAM_DURATION, TIMEOUT, VALUES,
 };
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
@@ -102,9 +102,10 @@ fn txn() -> OperationSpec {
     OperationSpec::new(TAG, "txn", "Compare keys, then execute either the `then` or the `else` operations")
         .description(
             "The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
-             one group.",
+             one group. With X-Quorate-Fence, all keys must be in the namespace of the lock, and a stale token \
+             prevents both branches. The two headers cannot be combined.",
         )
-        .params(&[&TIMEOUT, &IDEMPOTENCY_KEY])
+        .params(&[&TIMEOUT, &FENCE, &IDEMPOTENCY_KEY])
         .json_body(reference("TxnBody"), txn_example())
         .json_response(
             200,
@@ -114,7 +115,7 @@ fn txn() -> OperationSpec {
         )
         .errors(COMMON_ERRORS)
         .errors(BODY_ERRORS)
-        .errors(&[BadKey, UnknownNamespace, InvalidValue, QueueFull, QuotaExceeded, DiskFull])
+        .errors(&[BadKey, UnknownNamespace, InvalidValue, QueueFull, QuotaExceeded, DiskFull, VersionMismatch])
 }
 
 fn txn_example() -> Value {

@@ -40,7 +40,7 @@ pub(super) fn add(document: &mut Document) {
 fn base_operation(id: &'static str, summary: &'static str) -> OperationSpec {
     OperationSpec::new(TAG, id, summary)
         .description(
-            "Compatible with the Upstash REST API, so Upstash clients can use this address as their URL. \
+            "Uses the POST format of the Upstash REST API, so Upstash clients can use this address as their URL. \
              With the header `Upstash-Encoding: base64`, strings in replies are base64-encoded, except \
              `OK`. Without it, a string that is not valid UTF-8 is returned as `{\"value_b64\": …}`. \
              A failed command returns `{\"error\": …}` with status 400, 403 if the token lacks \

@@ -95,7 +95,10 @@ fn edits() -> [Edit; 4] {
     let mut given = ttl();
     given["type"] = "integer".into();
     let suffix = json!({ "value": { "type": "string" }, "value_b64": base64("Bytes to append") });
-    let sum = json!({ "by": integer("Default 1"), "init": integer("Initial value if the key is absent. Without it, an absent key is a miss") });
+    let mut sum = json!({ "by": integer("Default 1"), "init": integer("Initial value if the key is absent. Without it, an absent key is a miss") });
+    sum["ttl_ms"] = given.clone();
+    sum["ttl_ms"]["description"] =
+        "The TTL of a key that is created. An existing key keeps its TTL. Requires init".into();
     [
         Edit::new("incr", sum),
         Edit { pairs: &[ONE_VALUE], ..Edit::new("append", suffix) },
