@@ -23,6 +23,7 @@ use super::router::{Attempt, attempt_of, queue_full, record_forwarded};
 use super::stale_read::MonotonicReads;
 use crate::deadline::{left, millis_until};
 use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
+use crate::metadata::ClusterMetadata;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
 use crate::txn::consistent_read::KnownVersions;
@@ -94,6 +95,15 @@ impl Reader {
         read: &GroupRead<impl ToRead>,
     ) -> Option<GroupResponse> {
         if self.router.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
+            return None;
+        }
+        // A replica that is still being added, or was just removed, may be unable to bound its staleness. The node
+        // then forwards the read, as it does without a replica.
+        let is_unlisted = |metadata: &ClusterMetadata| {
+            metadata.groups.get(&read.group).is_some_and(|nodes| !nodes.contains(&self.router.id))
+        };
+        if replica.reads().staleness().is_none() && self.router.metadata().as_deref().is_some_and(is_unlisted)
+        {
             return None;
         }
         // The next script on the same keys would conflict with its predecessor, so it reads at the leader.
