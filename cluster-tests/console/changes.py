@@ -29,6 +29,14 @@ def check_voter_leaves_and_returns(fixture):
     assert cells[1] == "group 3, node 3", cells
     user.navigate("overview")
     user.wait_for_text("Group 3 has the voters 1,2,3 now")
+    user.wait_for_text("Placed manually: group 3.")
+
+    page, user = fixture.open(view="groups/3")
+    user.wait_for_row("Groups", "3", lambda cells: cells[-1] == "manual", "placed manually")
+    user.click("Place automatically…")
+    user.click("Return to automatic placement")
+    user.click("Close")
+    user.wait_for_row("Groups", "3", lambda cells: cells[-1] == "automatic", "placed automatically")
 
 
 def check_add_and_remove_groups(fixture):

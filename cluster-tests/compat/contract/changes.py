@@ -35,7 +35,7 @@ def voters():
     return sorted(view["voters"]), view["learners"]
 
 
-# The random requests may have left rebalancing on, and the removal of a voter would then be refused.
+# The random requests may have left rebalancing on, which would move leaders and add groups during this test.
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
 # They have also added and merged groups, so no id is known to exist. Group 0 is the meta group.
 data_groups = [view for view in call("GET", "/v1/cluster/groups", status=200)["groups"] if view["id"] != 0]
@@ -54,6 +54,8 @@ while call("GET", f"/v1/operations/{operation['id']}", at="/v1/operations/{id}",
     pass
 assert voters() == ([1, 2, NODE], []), voters()
 group("leader", "PUT", status=200, wait=False, body={"node": NODE})
+assert group("voters", "GET", status=200, wait=False)["placement"] == "manual"
+group("placement", "DELETE", status=200, wait=False)
 group("snapshot", "POST", status=200, wait=False)
 
 # A node that is admitted and never starts; it leaves for good.

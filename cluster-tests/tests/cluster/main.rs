@@ -10,6 +10,7 @@ mod demo;
 mod divergence;
 mod expiry;
 mod failover;
+mod manual_placement;
 mod membership;
 mod nemesis;
 mod outage_expiry;

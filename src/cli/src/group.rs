@@ -49,14 +49,14 @@ pub(crate) enum GroupCommand {
     },
     /// Let the cluster add groups automatically again when it has more nodes than replicas
     Auto,
-    /// Add a voter to a group: the node joins as a learner, catches up, and is promoted
+    /// Add a voter to a group: the node joins as a learner, catches up, and is promoted. The group is then placed manually
     AddVoter {
         /// The group
         group: GroupId,
         /// The node
         node: NodeId,
     },
-    /// Remove a voter from a group
+    /// Remove a voter from a group. The group is then placed manually
     RemoveVoter {
         /// The group
         group: GroupId,
@@ -65,6 +65,11 @@ pub(crate) enum GroupCommand {
         /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
+    },
+    /// Return a group to automatic placement, so that the rebalancer chooses its voters again
+    AutoPlace {
+        /// The group
+        group: GroupId,
     },
     /// Transfer a group's leadership to one of its voters; unless paused, rebalancing may move it again
     Transfer {
@@ -131,6 +136,11 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
             .await
         }
         GroupCommand::RemoveVoter { group, node, yes } => remove_voter(session, group, node, yes).await,
+        GroupCommand::AutoPlace { group } => {
+            let request =
+                CliRequest::new(Method::DELETE, format!("{GROUPS}/{group}/placement"), Subject::Group(group));
+            change(session, request, &format!("group {group} is placed automatically")).await
+        }
         GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
         GroupCommand::Snapshot { group } => snapshot(session, group).await,
     }
@@ -160,8 +170,9 @@ async fn remove_voter(
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let voters = &view.summary.voters;
         let left: Vec<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
+        let effect = if group == 0 { "becomes a learner" } else { "drops its replica" };
         let plan = format!(
-            "Group {group}: voters {} become {}; node {node} drops its replica.",
+            "Group {group}: voters {} become {}; node {node} {effect}. The group is then placed manually.",
             ids(voters),
             ids(&left)
         );
@@ -245,7 +256,7 @@ mod tests {
             voters: vec![1, 2],
             learners: vec![4],
             slots: 5461,
-            health: None,
+            ..GroupSummary::default()
         };
         let group = GroupView {
             summary,

@@ -303,7 +303,7 @@ mod tests {
                 voters: voters.to_vec(),
                 learners: Vec::new(),
                 slots: 9,
-                health: None,
+                ..GroupSummary::default()
             }]
         };
         let mut moves = MoveTracker::default();

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, NodeView};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -74,6 +75,36 @@ impl AdminClient {
         nodes.into_iter().zip(responses).filter_map(|(node, response)| Some((node, response.ok()?))).collect()
     }
 
+    /// Omits the nodes that are down or silent. A request to one of them would only wait for its timeout.
+    fn responsive(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        nodes.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect()
+    }
+
+    /// Sends a request that any node but this one can execute, to the first of `nodes` that responds to a probe.
+    pub(crate) async fn call_any_other<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &AdminRequest,
+    ) -> Result<T> {
+        // The request itself cannot be repeated elsewhere after a timeout, because it may have been executed.
+        let mut probes = FuturesUnordered::new();
+        for node in nodes {
+            if node != self.storage.id {
+                probes.push(self.call_node::<NodeView>(node, &AdminRequest::Node, ADMIN_RPC_TIMEOUT));
+            }
+        }
+        while let Some(response) = probes.next().await {
+            if let Ok(view) = response
+                && view.state == "active"
+                && !view.leaderless.contains(&META_GROUP)
+            {
+                return self.call_node(view.id, request, ADMIN_RPC_TIMEOUT).await;
+            }
+        }
+        let detail = "another node must execute this request, but none is ready; start one and try again";
+        Err(Error::not_applied(ErrorKind::NotReady, detail))
+    }
+
     /// Sends an admin request to a group's leader, following leader hints until it gets a response or the
     /// deadline passes.
     pub(crate) async fn call_leader<T: DeserializeOwned>(
@@ -124,8 +155,7 @@ impl AdminClient {
             (None, META_GROUP) => self.last_known_peers(),
             (None, _) => return None,
         };
-        let replicas: Vec<NodeId> =
-            replicas.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect();
+        let replicas = self.responsive(replicas);
         replicas.get(random::below(replicas.len())).copied()
     }
 
@@ -137,7 +167,8 @@ impl AdminClient {
     /// Notifies a node that it was removed from a group. Best effort: an unreachable node detects its removal
     /// later.
     pub(crate) async fn notify_removed(&self, node: NodeId, group: GroupId) {
-        let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group }, ADMIN_RPC_TIMEOUT).await;
+        self.call_nodes::<()>(self.responsive([node]), &AdminRequest::Retire { group }, ADMIN_RPC_TIMEOUT)
+            .await;
     }
 
     /// Returns the other nodes that are reachable, are not shutting down and have free disk space.

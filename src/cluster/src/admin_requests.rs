@@ -109,7 +109,7 @@ pub(crate) enum AdminRequest {
     Change {
         group: GroupId,
         change: GroupChange,
-        reason: Option<String>,
+        origin: ChangeOrigin,
     },
     /// Migrates some of these slots from a group that the node leads to the group `to`, and returns their number and bytes.
     MigrateSlots {
@@ -120,12 +120,6 @@ pub(crate) enum AdminRequest {
     /// Returns the rebalancing plan, for another replication factor if one is given.
     Rebalance {
         replication_factor: Option<usize>,
-    },
-    /// Returns why the rebalancer would undo the addition or removal of this voter, if it would.
-    Undoes {
-        group: GroupId,
-        node: NodeId,
-        is_added: bool,
     },
     Transfer {
         group: GroupId,
@@ -200,13 +194,25 @@ pub(crate) struct AddressReport {
     pub(crate) nodes: Addresses,
 }
 
+/// The requester of a membership change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ChangeOrigin {
+    /// An operator. A change of the voters makes the group manually placed.
+    Operator,
+    /// A larger operation, such as the removal of a node or the addition of a group.
+    Operation,
+    /// The rebalancer. The leader refuses the move unless the group still has the `voters` and the `manual_voters`
+    /// from which it was planned. A stale plan could otherwise remove a second replica, or undo an operator's change.
+    Rebalancer { reason: String, voters: BTreeSet<NodeId>, manual_voters: Option<usize> },
+}
+
 /// A change of a group's members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GroupChange {
     /// Adds a node as a learner, waits until it has caught up, and makes it a voter.
     AddVoter(NodeId),
-    /// Removes a voter from the group, and its replica from the node.
+    /// Removes a voter from the group, and its replica from the node. A voter of the meta group becomes a learner.
     RemoveVoter(NodeId),
     /// Adds a replica that does not vote.
     AddLearner(NodeId),

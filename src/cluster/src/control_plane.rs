@@ -236,17 +236,14 @@ impl ControlPlane {
             AdminRequest::Followers { group, index, at_least } => json_response(
                 &crate::followers::count_at_leader(&self.storage, group, index, at_least).await?,
             ),
-            AdminRequest::Change { group, change, reason } => {
-                json_response(&self.membership.change_group_local(group, change, reason).await?)
+            AdminRequest::Change { group, change, origin } => {
+                json_response(&self.membership.change_group_local(group, change, origin).await?)
             }
             AdminRequest::MigrateSlots { group, to, slots } => {
                 json_response(&self.migration.migrate_slots_local(group, to, &slots).await?)
             }
             AdminRequest::Rebalance { replication_factor } => {
                 json_response(&self.rebalancer.rebalance_view(replication_factor).await?)
-            }
-            AdminRequest::Undoes { group, node, is_added } => {
-                json_response(&self.rebalancer.undoes(group, node, is_added).await?)
             }
             AdminRequest::Transfer { group, to, timeout_ms } => {
                 self.monitor.check_transferee(group, to).await?;

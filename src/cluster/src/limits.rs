@@ -29,6 +29,9 @@ pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
 /// How long a step of a membership change is repeated while its group has no leader, or is busy with a change that moves no data.
 pub const CHANGE_RETRY_MAX: Duration = Duration::from_secs(600);
 
+/// How long a membership change waits for an earlier change of the same group, before it is refused.
+pub const CHANGE_LOCK_WAIT: Duration = Duration::from_millis(500);
+
 /// How often the progress of a new replica is recorded in its operation.
 pub const TRANSFER_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, Result};
-use quorate_node::errors::{conflict, invalid_value, nothing_written};
+use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
@@ -24,7 +24,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
-use crate::admin_requests::{AdminRequest, GroupChange, leader_of};
+use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, leader_of};
 use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::load_stats::GroupLoads;
 use crate::membership::{Membership, is_transient, unknown_node};
@@ -35,8 +35,10 @@ use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, Placed
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
 const MORE_NODES: &str = "the cluster has more nodes than replicas, so it gets one group for each node";
-const PAUSE_REMEDY: &str = "Pause rebalancing (`quorate rebalance pause`)";
-const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
+const PAUSE_REMEDY: &str = r#"send {"paused":true} to PUT /v1/cluster/rebalance (`quorate rebalance pause`)"#;
+pub(crate) const RESUME_REMEDY: &str =
+    r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
+const CANCELLED_SLOTS: &str = "they stay until rebalancing is resumed, because a move was cancelled";
 
 /// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle
 /// rebalancer costs almost nothing.
@@ -170,10 +172,10 @@ impl Rebalancer {
         if metadata.running().next().is_some() {
             return None;
         }
-        let replicas =
-            placement.replication_factor.min(metadata.nodes.len().saturating_sub(metadata.drained.len()));
+        let hosts = metadata.nodes.len().saturating_sub(metadata.drained.len());
         metadata.replaced.iter().copied().find(|node| {
             let is_repaired = |group: &PlacedGroup| {
+                let replicas = placement.voters_target(group).min(hosts);
                 !group.is_stuck && !group.voters.contains(node) && group.voters.len() >= replicas
             };
             !self.storage.is_alive(*node) && placement.groups.values().all(is_repaired)
@@ -240,7 +242,17 @@ impl Rebalancer {
                 .filter(|voters| !voters.is_empty())
                 .unwrap_or(named);
             let load = self.loads.learn(id, reported);
-            (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
+            let manual_voters = metadata.manual_voters.get(&id).copied();
+            (
+                id,
+                PlacedGroup {
+                    voters: voters.clone(),
+                    manual_voters,
+                    leader,
+                    load,
+                    is_stuck: leader.is_none(),
+                },
+            )
         });
         let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
         Placement {
@@ -287,23 +299,15 @@ impl Rebalancer {
         let Move { kind, group, node, reason } = next;
         let is_added = kind == MoveKind::AddReplica;
         let change = if is_added { GroupChange::AddVoter(node) } else { GroupChange::RemoveVoter(node) };
-        let started = async {
-            // The placement may come from a deposed leader. Recheck the voters, so that a move is not applied
-            // twice to different replicas.
-            let voters = self.admin.view_from_leader(group).await?.summary.voters;
-            if !placement.groups[&group].voters.iter().eq(&voters) {
-                return Ok(None);
-            }
-            tracing::info!(group, node, reason, "{}", kind.name());
-            self.membership.change_group_for(group, change, Some(reason.clone())).await.map(Some)
-        };
-        match started.await {
-            Ok(Some(started)) => {
+        let PlacedGroup { voters, manual_voters, .. } = placement.groups[&group].clone();
+        let origin = ChangeOrigin::Rebalancer { reason: reason.clone(), voters, manual_voters };
+        match self.membership.change_group_for(group, change, origin).await {
+            Ok(started) => {
+                tracing::info!(group, node, reason, "{}", kind.name());
                 let known = self.operations.wait(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
                 return known.is_ok_and(|known| known.state == OperationState::Done);
             }
-            Ok(None) => {}
-            // The group is in the middle of an election or a membership change.
+            // The group is in the middle of an election or a membership change, or the plan is stale.
             Err(error) if is_transient(&error) => {}
             Err(error) => {
                 let refused = self.operations.create(change.name(), Some(group), Some(node));
@@ -358,7 +362,7 @@ impl Rebalancer {
         let growth = self.growth_view(&metadata, &placement);
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
-        let promotions = self.meta_group(&placement)?.promotions().map(|(node, reason)| Move {
+        let promotions = self.meta_group(&metadata, &placement)?.promotions().map(|(node, reason)| Move {
             kind: MoveKind::AddReplica,
             group: META_GROUP,
             node,
@@ -389,38 +393,6 @@ impl Rebalancer {
         metadata.nodes.keys().copied().filter(is_new).collect()
     }
 
-    /// Checks a membership change that an operator requests.
-    ///
-    /// # Errors
-    /// Fails with a conflict if rebalancing is on and would undo the change.
-    pub async fn check_group_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
-        let (node, is_added) = match change {
-            GroupChange::AddVoter(node) => (node, true),
-            GroupChange::RemoveVoter(node) => (node, false),
-            GroupChange::AddLearner(_) | GroupChange::RemoveLearner(_) => return Ok(()),
-        };
-        let metadata = self.metadata.read_for_update().await?;
-        // The change itself reports an unknown node or group.
-        if !metadata.rebalances || !metadata.nodes.contains_key(&node) {
-            return Ok(());
-        }
-        let request = AdminRequest::Undoes { group, node, is_added };
-        let reason: Option<String> =
-            self.admin.query_leader(META_GROUP, &request).await.map_err(nothing_written)?;
-        let Some(reason) = reason else { return Ok(()) };
-        let remedies = match (group, is_added) {
-            (META_GROUP, false) => format!("Drain the node (`quorate node drain {node}`)"),
-            (META_GROUP, true) => PAUSE_REMEDY.to_owned(),
-            _ => format!(
-                "{PAUSE_REMEDY}, change the replication factor of {} (`quorate rebalance --replication-factor N`), \
-                 or drain the node that should lose its replicas (`quorate node drain ID`)",
-                metadata.replication_factor
-            ),
-        };
-        let change = format!("{} of node {node} in group {group}", change.name());
-        Err(would_be_undone(&change, &reason, &remedies))
-    }
-
     /// Checks a slot migration that an operator requests.
     ///
     /// # Errors
@@ -432,41 +404,18 @@ impl Rebalancer {
             return Ok(());
         }
         let Some(reason) = undoes_slot_move(&metadata, &(first..=last).collect(), to) else { return Ok(()) };
-        let change = format!("the move of slots {first}-{last}");
-        Err(would_be_undone(&change, &reason, &format!("{PAUSE_REMEDY}, or move fewer slots")))
-    }
-
-    /// Returns why the addition or removal of a voter would be undone. Runs on the meta group's leader, which
-    /// knows the nodes' uptimes.
-    pub(crate) async fn undoes(
-        &self,
-        group: GroupId,
-        node: NodeId,
-        is_added: bool,
-    ) -> Result<Option<String>> {
-        let metadata = self.metadata.read_for_update().await?;
-        let mut placement = self.placement(&metadata).await;
-        // A node that has just come up only delays the plan by seconds, so predict as if it had settled.
-        let settling = self.settling(&metadata);
-        for (&id, placed) in &mut placement.nodes {
-            let will_settle =
-                settling.contains(&id) && self.storage.is_alive(id) && metadata.may_join_groups(id);
-            if will_settle && placed.trust == NodeTrust::Suspect {
-                placed.trust = NodeTrust::Stable;
-            }
-        }
-        if group != META_GROUP {
-            return Ok(placement.undoes(group, node, is_added));
-        }
-        Ok(self.meta_group(&placement)?.undoes(node, is_added))
+        Err(conflict(format!(
+            "the rebalancer would undo the move of slots {first}-{last}: {reason}. Move fewer slots, or first {PAUSE_REMEDY}"
+        )))
     }
 
     /// Returns the meta group as it will be once the learners that are up have caught up.
-    fn meta_group(&self, placement: &Placement) -> Result<MetaGroup> {
+    fn meta_group(&self, metadata: &ClusterMetadata, placement: &Placement) -> Result<MetaGroup> {
         let summary = self.storage.replica(META_GROUP)?.status().summary();
         Ok(MetaGroup {
             nodes: placement.nodes.clone(),
             replication_factor: placement.replication_factor,
+            manual_voters: metadata.manual_voters.get(&META_GROUP).copied(),
             leader: self.storage.id,
             voters: summary.voters.into_iter().collect(),
             caught_up: summary.learners.into_iter().filter(|&id| self.storage.is_alive(id)).collect(),
@@ -475,29 +424,24 @@ impl Rebalancer {
 
     /// Marks a node as drained, or clears the mark.
     pub async fn drain_node(&self, node: NodeId, drained: bool) -> Result<()> {
-        self.metadata.update(|metadata| {
-            if !metadata.nodes.contains_key(&node) {
-                return Err(unknown_node(node));
-            }
-            if drained && !metadata.rebalances {
-                let detail = "rebalancing is paused; run `quorate rebalance resume` first";
-                return Err(conflict(detail));
-            }
-            let left = metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
-            let needed = metadata.replication_factor.min(metadata.nodes.len());
-            if drained && !metadata.drained.contains(&node) && left < needed {
-                let detail = format!(
-                    "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
-                     another node first, lower the replication factor, or take this one out of the cluster with `quorate node remove`"
-                );
-                return Err(conflict(detail));
-            }
-            // Otherwise a drain for maintenance would remove the node as soon as it stops.
-            let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
-            let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
-            Ok(MetadataChange::write_if(is_new || is_back, ()))
-        })
-        .await
+        self.metadata
+            .update(|metadata| {
+                if !metadata.nodes.contains_key(&node) {
+                    return Err(unknown_node(node));
+                }
+                if drained && !metadata.rebalances {
+                    return Err(conflict(format!("rebalancing is paused; first {RESUME_REMEDY}")));
+                }
+                if drained && !metadata.drained.contains(&node) {
+                    check_drain(metadata, node)?;
+                }
+                // Otherwise a drain for maintenance would remove the node as soon as it stops.
+                let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
+                let is_new =
+                    if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
+                Ok(MetadataChange::write_if(is_new || is_back, ()))
+            })
+            .await
     }
 
     /// Changes the given settings atomically, and returns all of them. The groups reach a new replication
@@ -551,8 +495,28 @@ fn set_replication_factor(metadata: &mut ClusterMetadata, factor: usize) -> Resu
     Err(invalid_value(format!("invalid replication factor {factor}: {problem}")))
 }
 
-fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
-    conflict(format!("the rebalancer would undo {change}: {reason}. {remedies}"))
+/// Fails unless enough other nodes can take the replicas of a node.
+fn check_drain(metadata: &ClusterMetadata, node: NodeId) -> Result<()> {
+    let left =
+        metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
+    let needed = metadata.replication_factor.min(metadata.nodes.len());
+    if left < needed {
+        return Err(conflict(format!(
+            "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
+             another node first, lower the replication factor, or take this one out of the cluster with \
+             DELETE /v1/cluster/nodes/{node} (`quorate node remove {node}`)"
+        )));
+    }
+    for (group, &voters) in &metadata.manual_voters {
+        if left < voters && metadata.groups.get(group).is_some_and(|nodes| nodes.contains(&node)) {
+            return Err(conflict(format!(
+                "group {group} is placed manually with {voters} voters, but only {left} other nodes take replicas. Start \
+                 another node first, or remove this voter with DELETE /v1/cluster/groups/{group}/voters/{node} \
+                 (`quorate group remove-voter {group} {node}`)"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether an immediate retry would meet the same error. One that a change of leader causes would not: the

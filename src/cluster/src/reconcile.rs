@@ -163,6 +163,7 @@ impl Reconciler {
             MetaGroup {
                 nodes,
                 replication_factor: metadata.replication_factor,
+                manual_voters: metadata.manual_voters.get(&META_GROUP).copied(),
                 leader: self.storage.id,
                 voters,
                 caught_up,
@@ -178,6 +179,11 @@ impl Reconciler {
             placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Suspect);
         }
         let Some((change, reason)) = placed.next_change() else { return };
+        // The local copy of the metadata may predate an operator's change, which this one would then undo.
+        let Ok((latest, _)) = self.metadata.read().await else { return };
+        if latest.manual_voters.get(&META_GROUP).copied() != placed.manual_voters {
+            return;
+        }
         let changed = match change {
             VoteChange::Promote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().promote(node)).await,
             VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.members().demote(node)).await,

@@ -26,6 +26,8 @@ pub struct ClusterView {
     pub epoch: u64,
     /// The target number of voters of each data group.
     pub replication_factor: usize,
+    /// Whether automatic rebalancing is paused. The replicas of a dead node are then not replaced.
+    pub rebalancing_paused: bool,
     /// Every node.
     pub nodes: Vec<NodeView>,
     /// Every group, the meta group (0) first.
@@ -44,6 +46,12 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// Returns the groups whose voters an operator has chosen.
+    pub fn manually_placed_groups(&self) -> Vec<GroupId> {
+        let manual = self.groups.iter().filter(|group| group.placement == PlacementMode::Manual);
+        manual.map(|group| group.id).collect()
+    }
+
     /// Returns the broken or slow links between running nodes, each with the node at which it begins.
     pub fn impaired_links(&self) -> Vec<(&NodeView, &LinkView)> {
         let is_up = |id: NodeId| self.nodes.iter().any(|node| node.id == id && node.is_up());
@@ -454,6 +462,18 @@ pub struct NamespaceView {
     pub expiring: u64,
 }
 
+/// How the voters of a group are chosen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum PlacementMode {
+    /// The rebalancer chooses the voters.
+    #[default]
+    Automatic,
+    /// An operator has added or removed a voter. The rebalancer only replaces dead or drained voters.
+    Manual,
+}
+
 /// A summary of one Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -468,6 +488,8 @@ pub struct GroupSummary {
     pub voters: Vec<NodeId>,
     /// The learners (non-voting members).
     pub learners: Vec<NodeId>,
+    /// How the voters are chosen.
+    pub placement: PlacementMode,
     /// The number of slots that the group owns.
     pub slots: u32,
     /// The group's health. Absent from the view of one replica (`?local=true`).

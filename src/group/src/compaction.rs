@@ -63,7 +63,8 @@ impl Snapshots {
                 Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}
                 Err(WaitError::Timeout(..)) => {
                     return Err(ChangeError::TimedOut(format!(
-                        "the snapshot of group {0} is not finished yet; `quorate group show {0}` shows its index once it is",
+                        "the snapshot of group {0} is not finished yet; GET /v1/cluster/groups/{0} \
+                         (`quorate group show {0}`) shows its index once it is",
                         self.id
                     )));
                 }

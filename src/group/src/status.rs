@@ -198,7 +198,8 @@ impl Status {
             voters: metrics.membership_config.voter_ids().collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             slots: self.leadership.map.read().owned().1.len() as u32,
-            health: None,
+            // The control plane adds what depends on the cluster metadata.
+            ..GroupSummary::default()
         }
     }
 

@@ -24,13 +24,15 @@ function otherNodes({ voters }) {
   return state.cluster.nodes.map(({ id }) => id).filter((id) => !voters.includes(id));
 }
 
+const PLACED_MANUALLY = 'The group is then placed manually: automatic rebalancing only replaces its dead or drained voters.';
+
 const ADD_VOTER = {
   label: 'Add voter…', button: (node) => `Add node ${node}`, choose: otherNodes, none: 'Every node is a voter already.',
   plan: (group, node) => [
     `Node ${node} becomes a learner of ${groupName(group.id)} and receives its snapshot and log.`,
     'Once it has caught up it is made a voter.',
     quorumLine(group.voters.length, group.voters.length + 1),
-    'It is refused if automatic rebalancing is on and would undo it.',
+    PLACED_MANUALLY,
   ],
   send: (group, node) => sendJson('POST', `/v1/cluster/groups/${group.id}/voters`, { node }),
 };
@@ -38,12 +40,21 @@ const ADD_VOTER = {
 const REMOVE_VOTER = {
   label: 'Remove voter…', button: (node) => `Remove node ${node}`, choose: ({ voters }) => voters, danger: true,
   plan: (group, node) => [
-    `Node ${node} stops being a voter of ${groupName(group.id)}. Its replica is deleted and the space is freed.`,
+    `Node ${node} stops being a voter of ${groupName(group.id)}. ` +
+      (group.id === 0 ? 'It keeps its replica as a learner.' : 'Its replica is deleted and the space is freed.'),
     node === group.leader ? 'It is the current leader, so another voter will become leader.' : `Node ${group.leader ?? '?'} remains the leader.`,
     quorumLine(group.voters.length, group.voters.length - 1),
-    'It is refused when too few healthy voters would be left, or if automatic rebalancing is on and would undo it.',
+    'It is refused when too few healthy voters would be left.',
+    PLACED_MANUALLY,
   ],
   send: (group, node) => sendJson('DELETE', `/v1/cluster/groups/${group.id}/voters/${node}`),
+};
+
+const PLACE_AUTOMATICALLY = {
+  label: 'Place automatically…', button: () => 'Return to automatic placement',
+  isFor: ({ placement }) => placement === 'manual', none: 'The group is placed automatically already.',
+  plan: (group) => [`Automatic rebalancing chooses the voters of ${groupName(group.id)} again, and may add, move or remove some.`],
+  send: (group) => sendJson('DELETE', `/v1/cluster/groups/${group.id}/placement`),
 };
 
 const TRANSFER = {
@@ -116,7 +127,7 @@ export function groupActions(group) {
   const open = (action) => (action.open ? action.open(group()) : confirmAction(action, group()));
   const button = (action) => el('button', { type: 'button', onclick: () => group() && open(action) }, action.label);
   return el('div', { class: 'buttons', role: 'group', 'aria-label': 'Change this group' },
-    ...[ADD_VOTER, REMOVE_VOTER, TRANSFER, SNAPSHOT, { label: 'Move slots here…', open: moveSlots }, REMOVE_GROUP].map(button));
+    ...[ADD_VOTER, REMOVE_VOTER, PLACE_AUTOMATICALLY, TRANSFER, SNAPSHOT, { label: 'Move slots here…', open: moveSlots }, REMOVE_GROUP].map(button));
 }
 
 /** Prompts for a number of groups and adds them. */

@@ -54,6 +54,7 @@ const COLUMNS = [
   { title: 'Health', make: healthCell },
   { title: 'Keys', number: true, text: ({ keys }) => format.count(keys) },
   { title: 'Bytes', number: true, text: ({ bytes }) => format.bytes(bytes) },
+  { title: 'Placement', text: ({ placement }) => placement },
 ];
 
 const REPLICA_COLUMNS = [

@@ -41,6 +41,19 @@ export function memoryHealth({ nodes }) {
   return [isTooFull ? 'warn' : 'good', `fullest node at ${format.percent(Math.max(0, ...nodes.map(share)))}`];
 }
 
+/** States the limits that an operator has put on automatic rebalancing. */
+function placement() {
+  const paused = el('p', { class: 'warning', hidden: true }, '▲ Automatic rebalancing is paused, so dead nodes are not replaced.');
+  const manual = el('p', { class: 'hint', hidden: true });
+  listen(['cluster'], () => {
+    const groups = state.cluster.groups.filter((group) => group.placement === 'manual');
+    paused.hidden = !state.cluster.rebalancing_paused;
+    manual.hidden = groups.length === 0;
+    setText(manual, `Placed manually: ${groups.map(({ id }) => format.groupName(id)).join(', ')}.`);
+  });
+  return el('div', {}, paused, manual);
+}
+
 function reasons() {
   const items = el('ul', { class: 'plan warning' });
   const update = keyed(items, (reason) => reason, () => textView((reason) => reason, {}, 'li'));
@@ -121,5 +134,5 @@ function history() {
 export function startOverview() {
   const id = el('p', { class: 'hint' });
   listen(['cluster'], () => setText(id, `Cluster ${state.cluster.cluster_id}, slot table epoch ${state.cluster.epoch}`));
-  byId('view-overview').append(id, tiles(), reasons(), transferTable(), nodeTable(), traffic(), history());
+  byId('view-overview').append(id, placement(), tiles(), reasons(), transferTable(), nodeTable(), traffic(), history());
 }

@@ -128,14 +128,15 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster/nodes", get(cluster::nodes).post(cluster::add_node))
         .route(
             "/v1/cluster/nodes/{node}",
-            put(cluster::drain_node).delete(cluster::remove_node),
+            get(cluster::node).put(cluster::drain_node).delete(cluster::remove_node),
         )
         .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::configure_rebalancing))
         .route("/v1/cluster/merge", post(groups::merge_groups))
         .route("/v1/cluster/slots", post(groups::move_slots))
         .route("/v1/cluster/groups", get(groups::list).post(groups::add_groups))
         .route("/v1/cluster/groups/{group}", get(groups::show).delete(groups::remove_group))
-        .route("/v1/cluster/groups/{group}/voters", post(groups::add_voter))
+        .route("/v1/cluster/groups/{group}/voters", get(groups::voters).post(groups::add_voter))
+        .route("/v1/cluster/groups/{group}/placement", delete(groups::place_automatically))
         .route("/v1/cluster/groups/{group}/voters/{node}", delete(groups::remove_voter))
         .route("/v1/cluster/groups/{group}/learners", post(groups::add_learner))
         .route("/v1/cluster/groups/{group}/learners/{node}", delete(groups::remove_learner))

@@ -142,7 +142,14 @@ mod tests {
             let (voters, learners) = (vec![], vec![]);
             votes.observe(
                 node,
-                &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0, health: None },
+                &GroupSummary {
+                    id: 1,
+                    leader,
+                    term: Some(term),
+                    voters,
+                    learners,
+                    ..GroupSummary::default()
+                },
             );
         }
         votes.regressions.len()

@@ -141,7 +141,7 @@ mod tests {
             voters: vec![1],
             learners: Vec::new(),
             slots: 0,
-            health: None,
+            ..GroupSummary::default()
         };
         let cluster = ClusterView {
             cluster_id: "c".into(),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
 use quorate_cli_base::text_format::format_bytes;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView, PlacementMode};
 use quorate_common::health::{GroupHealth, HealthState, named};
 
 use super::Finding;
@@ -36,6 +36,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         leaders(cluster),
         quorum(cluster),
         consistency(cluster, has_verified),
+        placement(cluster),
         surplus_groups(cluster),
         disk(cluster),
         memory(cluster),
@@ -204,6 +205,12 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
         )
     } else if !missing.is_empty() {
         format!("start or replace {}", named("node", &missing))
+    } else if group.placement == PlacementMode::Manual {
+        let hint = format!(
+            "the group has fewer voters than were chosen for it; add a node, or run: quorate group auto-place {}",
+            group.id
+        );
+        needing_quorum(cluster, &hint)
     } else if hosts < cluster.replication_factor {
         needing_quorum(
             cluster,
@@ -214,6 +221,28 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     } else {
         needing_quorum(cluster, "run `quorate rebalance`, which adds the missing replicas and waits for them")
     }
+}
+
+/// Reports the limits that an operator has put on the rebalancer. A pause is a problem once it prevents healing.
+fn placement(cluster: &ClusterView) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if cluster.rebalancing_paused {
+        let detail = "rebalancing is paused, so dead nodes are not replaced";
+        let hint = needing_quorum(cluster, "run: quorate rebalance resume");
+        findings.push(if cluster.nodes.iter().all(NodeView::is_up) {
+            Finding::passed("placement", format!("{detail}; to end the pause, {hint}"))
+        } else {
+            Finding::problem("placement", detail, hint)
+        });
+    }
+    let manual = cluster.manually_placed_groups();
+    if !manual.is_empty() {
+        let hint = needing_quorum(cluster, "run: quorate group auto-place GROUP");
+        let detail =
+            format!("the voters of {} are placed manually; to end that, {hint}", named("group", &manual));
+        findings.push(Finding::passed("placement", detail));
+    }
+    findings
 }
 
 /// Several groups may be intended, so this is only advice.

@@ -9,7 +9,7 @@ use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::warn;
 use quorate_cli_base::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView, ReplicaTransfer};
-use quorate_common::health::{HealthState, HealthView};
+use quorate_common::health::{HealthState, HealthView, named};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;
@@ -74,6 +74,16 @@ fn render(cluster: &ClusterView) -> String {
         cluster.replication_factor,
     );
     head += &format!("HEALTH   {}\n", verdict(health));
+    if cluster.rebalancing_paused {
+        head += "PAUSED   rebalancing is paused, so dead nodes are not replaced (quorate rebalance resume)\n";
+    }
+    let manual = cluster.manually_placed_groups();
+    if !manual.is_empty() {
+        let groups = named("group", &manual);
+        head += &format!(
+            "MANUAL   the voters of {groups} are placed manually (quorate group auto-place GROUP)\n"
+        );
+    }
     for ReplicaTransfer { group, node, transfer } in &cluster.transfers {
         head += &format!("REPAIR   group {group} on node {node}: {transfer}\n");
     }
@@ -243,7 +253,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         let health = serde_json::json!({ "state": "degraded", "reasons": ["node 2 is down"], "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384 });
         assert_eq!(all["health"], health);
         let group = serde_json::json!({
-            "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "slots": 16_384,
+            "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "placement": "automatic", "slots": 16_384,
         });
         assert_eq!(all["groups"][1], group);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeView, PlacementMode};
 
 use super::{render, request, verdict};
 
@@ -131,6 +131,9 @@ fn group(group: &GroupSummary) -> String {
     let mut state = format!("{leader}{term} voters {}", super::ids(&group.voters));
     if !group.learners.is_empty() {
         state += &format!(" learners {}", super::ids(&group.learners));
+    }
+    if group.placement == PlacementMode::Manual {
+        state += " (manual)";
     }
     // The meta group stores no user keys.
     if group.id != 0 {

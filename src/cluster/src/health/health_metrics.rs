@@ -1,12 +1,12 @@
 //! The metrics of the health model, of transfers and of the consistency check.
 
 use quorate_common::api_types::{
-    ConsistencyView, GroupView, Operation, ReplicaTransfer, Transfer, TransferPhase,
+    ConsistencyView, GroupView, Operation, PlacementMode, ReplicaTransfer, Transfer, TransferPhase,
 };
 use quorate_common::health::GroupHealth;
 use quorate_common::metrics::Scrape;
 
-/// Reports the health of the groups that this node leads.
+/// Reports the health and the placement of the groups that this node leads.
 pub(super) fn groups(led: &[GroupView], scrape: &mut Scrape) {
     let mut gauge = |name, help, value: fn(&GroupHealth) -> usize| {
         let values =
@@ -20,6 +20,9 @@ pub(super) fn groups(led: &[GroupView], scrape: &mut Scrape) {
     });
     let help = "Voters whose failure would stop writes, reported by the leader.";
     gauge("quorate_group_voters_essential", help, |health| health.essential.len());
+    let help = "1 if an operator has chosen the voters, reported by the leader.";
+    let manual = led.iter().map(|view| (view.summary.id, view.summary.placement == PlacementMode::Manual));
+    scrape.gauge("quorate_group_placed_manually", help).by("group", manual);
 }
 
 /// Reports the replicas that catch up with this node, and the slot migration among the operations that it runs.

@@ -110,8 +110,8 @@ impl NodeMonitor {
     pub(crate) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
         if self.stays_impaired(transferee, &self.storage.replica(group)?.status().voters()).await {
             let detail = format!(
-                "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
-                 names its broken or slow links"
+                "node {transferee} reaches a majority far more slowly than another voter does; \
+                 GET /v1/cluster/nodes/{transferee} (`quorate doctor`) names its broken or slow links"
             );
             return Err(conflict(detail).group(group));
         }

@@ -29,7 +29,8 @@ use crate::admin_requests::AdminRequest;
 use crate::health::availability::Availability;
 use crate::health::health_metrics;
 use crate::limits::{LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
-use crate::membership::change_error;
+use crate::membership::{change_error, unknown_node};
+use crate::rebalance::RESUME_REMEDY;
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {
@@ -109,6 +110,10 @@ impl Status {
         let led = self.storage.replicas.all().into_iter().filter(|group| group.leads());
         let led: Vec<GroupView> = led.map(|group| self.judged(group.status().view(false))).collect();
         health_metrics::groups(&led, &mut scrape);
+        let help =
+            "1 if automatic rebalancing is paused, so that the replicas of a dead node are not replaced.";
+        let is_paused = metadata.as_ref().is_some_and(|metadata| !metadata.rebalances);
+        scrape.gauge("quorate_rebalancing_paused", help).value(is_paused);
         let operations = metadata.iter().flat_map(|metadata| metadata.running());
         health_metrics::transfers(
             &led,
@@ -122,8 +127,22 @@ impl Status {
         scrape.encode()
     }
 
-    /// Adds the health to a group's view.
-    fn judged(&self, mut view: GroupView) -> GroupView {
+    /// Adds what a replica does not know about its own group.
+    fn completed(&self, mut view: GroupView) -> GroupView {
+        let group = view.summary.id;
+        let is_manual =
+            self.metadata.get().is_some_and(|metadata| metadata.manual_voters.contains_key(&group));
+        view.summary.placement = if is_manual { PlacementMode::Manual } else { PlacementMode::Automatic };
+        if group == META_GROUP {
+            // Its map accepts internal keys of every slot, but the group owns no part of the ring.
+            view.summary.slots = 0;
+        }
+        view
+    }
+
+    /// Completes a group's view, and adds the health.
+    fn judged(&self, view: GroupView) -> GroupView {
+        let mut view = self.completed(view);
         let required = self.metadata.get().map_or(1, |metadata| metadata.voters_required(view.summary.id));
         view.summary.health = Some(GroupHealth::of(&view, required));
         view
@@ -149,6 +168,16 @@ impl Status {
         let metadata = self.requests.router.require_metadata()?;
         let views = metadata.nodes.iter().map(|(&node, record)| self.view_of(node, record));
         Ok(futures_util::future::join_all(views).await)
+    }
+
+    /// Returns the state of one node, which is `down` if it does not respond in time.
+    ///
+    /// # Errors
+    /// Fails if the cluster has no such node, or if this node has not joined a cluster.
+    pub async fn node(&self, node: NodeId) -> Result<NodeView> {
+        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
+        let record = metadata.nodes.get(&node).ok_or_else(|| unknown_node(node).without_outcome())?;
+        Ok(self.view_of(node, record).await)
     }
 
     async fn view_of(&self, node: NodeId, record: &NodeRecord) -> NodeView {
@@ -209,6 +238,7 @@ impl Status {
             cluster_id: metadata.cluster_id.clone(),
             epoch: metadata.epoch,
             replication_factor: metadata.replication_factor,
+            rebalancing_paused: !metadata.rebalances,
             nodes,
             transfers: groups.iter().flat_map(GroupView::transfers).collect(),
             groups: groups.into_iter().map(|view| view.summary).collect(),
@@ -270,21 +300,25 @@ impl Status {
             members.difference(&metadata.replaced).count()
                 < wanted.min(metadata.nodes.keys().filter(is_host).count())
         };
-        let factor = metadata.replication_factor;
         let owns_slots = |group: GroupId| metadata.slots.iter().any(|range| range.group == group);
         let mut lacking: Vec<GroupId> = metadata
             .groups
             .iter()
-            .filter(|(group, nodes)| lacks_replicas(nodes, factor) && owns_slots(**group))
+            .filter(|(group, nodes)| {
+                lacks_replicas(nodes, metadata.voters_target(**group)) && owns_slots(**group)
+            })
             .map(|(&group, _)| group)
             .collect();
         let meta_voters =
             self.storage.replicas.get(META_GROUP).map(|meta| meta.status().voters()).unwrap_or_default();
-        if lacks_replicas(&meta_voters, factor.min(META_VOTERS_TARGET)) {
+        if lacks_replicas(&meta_voters, metadata.voters_target(META_GROUP).min(META_VOTERS_TARGET)) {
             lacking.insert(0, META_GROUP);
         }
-        let paused =
-            if metadata.rebalances { "" } else { "; rebalancing is paused, so run `quorate rebalance`" };
+        let paused = if metadata.rebalances {
+            String::new()
+        } else {
+            format!("; rebalancing is paused, so {RESUME_REMEDY}")
+        };
         (!lacking.is_empty())
             .then(|| format!("waiting for the missing voters of {}{paused}", named("group", &lacking)))
     }
@@ -360,7 +394,8 @@ impl Status {
     pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
         self.metadata.check_group(group).map_err(Error::without_outcome)?;
         if local {
-            return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.status().view(digest));
+            let replica = self.storage.replica(group).map_err(Error::without_outcome)?;
+            return Ok(self.completed(replica.status().view(digest)));
         }
         self.group_view(group, digest).await
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod address_discovery;
 pub(crate) mod bootstrap;
+mod manual_placement;
 pub(crate) mod own_address;
 pub(crate) mod replica_gc;
 
@@ -23,7 +24,7 @@ use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
-use quorate_node::errors::{conflict, invalid_value};
+use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
@@ -32,10 +33,12 @@ use quorate_state::command::Condition;
 use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, timeout};
 
+use self::manual_placement::ManualChange;
 use crate::admin::AdminClient;
-use crate::admin_requests::{AdminRequest, GroupChange};
+use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange};
 use crate::limits::{
-    CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED, OPERATION_POLL, TRANSFER_REPORT_INTERVAL,
+    CHANGE_LOCK_WAIT, CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED, OPERATION_POLL,
+    TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::operations::Operations;
 
@@ -107,39 +110,34 @@ impl Membership {
         }
     }
 
-    /// Starts a membership change, which the group's leader executes in the background.
+    /// Starts an operator's membership change, which the group's leader executes in the background. A change of
+    /// the voters makes the group manually placed.
     ///
     /// # Errors
-    /// Fails with a conflict for a removal from the meta group. The node would stop for good, while the data groups
-    /// still count on its replicas.
+    /// Fails if the group or the node is unknown, if the change does not fit the node's role or would lose the
+    /// quorum, or if another change of the group is in progress.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
-        if group == META_GROUP && !change.adds() {
-            let node = change.node();
-            return Err(conflict(format!(
-                "every node is a member of group {META_GROUP}, the meta group, and node {node} would stop if it were \
-                 removed; use `quorate node drain {node}` to move its vote and its replicas, or \
-                 `quorate node remove {node}`"
-            )));
-        }
-        self.change_group_for(group, change, None).await
+        self.change_group_for(group, change, ChangeOrigin::Operator).await
     }
 
-    /// Like [`Self::change_group`]. `reason` is set for changes made by the rebalancer.
+    /// Like [`Self::change_group`], for any requester.
     pub(crate) async fn change_group_for(
         &self,
         group: GroupId,
         change: GroupChange,
-        reason: Option<String>,
+        origin: ChangeOrigin,
     ) -> Result<Operation> {
         // Read the latest metadata: the node may have just joined, and the local copy may lag.
         let metadata = self.metadata.read_for_update().await?;
         if !metadata.groups.contains_key(&group) && group != META_GROUP {
             return Err(unknown_group(group));
         }
-        if !metadata.nodes.contains_key(&change.node()) {
+        // A group that had no leader while a node left the cluster may still have that node as a member.
+        let is_leftover = !change.adds() && metadata.removed.contains(&change.node());
+        if !metadata.nodes.contains_key(&change.node()) && !is_leftover {
             return Err(unknown_node(change.node()));
         }
-        self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
+        self.admin.query_leader(group, &AdminRequest::Change { group, change, origin }).await
     }
 
     /// Starts a membership change on the leader, in the background. Invalid changes fail at once.
@@ -147,56 +145,94 @@ impl Membership {
         self: &Arc<Self>,
         group: GroupId,
         change: GroupChange,
-        reason: Option<String>,
+        origin: ChangeOrigin,
     ) -> Result<Operation> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {
             return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
         }
-        if let GroupChange::RemoveVoter(node) = change {
-            replica.members().may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
-            if node == self.storage.id {
-                // The next leader executes the removal. This error makes the caller retry there.
-                let transferees = self.admin.nodes_with_free_space().await;
-                if replica.members().transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await {
-                    return Err(change_error(group, ChangeError::NotLeader(None)));
-                }
+        let lock = self.lock(group).await?;
+        let voters = replica.status().voters();
+        let mut operation = self.operations.create(change.name(), Some(group), Some(change.node()));
+        if let ChangeOrigin::Rebalancer { reason, voters: planned_from, .. } = &origin {
+            if *planned_from != voters {
+                return Err(change_error(group, ChangeError::InProgress));
             }
+            operation.reason = Some(reason.clone());
         }
-        if let GroupChange::RemoveLearner(node) = change {
-            replica.members().may_remove_learner(node).map_err(|error| change_error(group, error))?;
-        }
-        let Some(lock) = self.changing.try_lock(group) else {
-            return Err(change_error(group, ChangeError::InProgress));
+        self.prepare_change(&replica, change).await?;
+        let record = |metadata: &mut ClusterMetadata| {
+            if change.adds() {
+                check_addition(metadata, group, change)?;
+            }
+            let manual = ManualChange::begin(metadata, group, &voters, change, &origin)?;
+            metadata.record(operation.clone());
+            Ok(MetadataChange::Write(manual))
         };
-        let operation =
-            Operation { reason, ..self.operations.create(change.name(), Some(group), Some(change.node())) };
-        self.metadata
-            .update(|metadata| {
-                if change.adds() && !metadata.may_join_groups(change.node()) {
-                    return Err(conflict(format!("node {} is leaving the cluster", change.node())));
-                }
-                let node = change.node();
-                let others =
-                    metadata.groups.iter().filter(|(id, nodes)| **id != group && nodes.contains(&node));
-                if change.adds() && group != META_GROUP && others.count() >= REPLICAS_MAX {
-                    let detail = format!(
-                        "node {node} has the maximum of {REPLICAS_MAX} replicas; choose another node"
-                    );
-                    return Err(conflict(detail));
-                }
-                metadata.record(operation.clone());
-                Ok(MetadataChange::Write(()))
-            })
-            .await?;
+        let manual = self.metadata.update(record).await?;
         let (membership, id) = (self.clone(), operation.id.clone());
         self.operations.spawn(&operation, async move {
             let result = membership.execute_change(&replica, change, &id).await;
+            if let Some(manual) = manual {
+                let end = |metadata: &mut ClusterMetadata| {
+                    Ok(MetadataChange::write_if(manual.end(metadata, &result), ()))
+                };
+                membership.metadata.update(end).await.map_err(partly_applied)?;
+            }
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
             result.map_err(|error| change_error(group, error))
         });
         Ok(operation)
+    }
+
+    /// Locks a group's membership. Waits briefly, because reconciliation also takes the lock for a moment.
+    async fn lock(&self, group: GroupId) -> Result<GroupLockGuard> {
+        let until = Instant::now() + CHANGE_LOCK_WAIT;
+        loop {
+            match self.changing.try_lock(group) {
+                Some(lock) => return Ok(lock),
+                None if Instant::now() < until => tokio::time::sleep(OPERATION_POLL).await,
+                None => return Err(change_error(group, ChangeError::InProgress)),
+            }
+        }
+    }
+
+    /// Checks a change against the group's members. A leader that is to be removed transfers its leadership.
+    async fn prepare_change(&self, replica: &Group, change: GroupChange) -> Result<()> {
+        let group = replica.id();
+        match change {
+            GroupChange::AddLearner(node) | GroupChange::RemoveLearner(node)
+                if replica.status().voters().contains(&node) =>
+            {
+                return Err(conflict(format!(
+                    "node {node} is a voter of group {group}, not a learner; remove its vote with \
+                     DELETE /v1/cluster/groups/{group}/voters/{node}"
+                )));
+            }
+            GroupChange::AddVoter(_) | GroupChange::AddLearner(_) => {}
+            GroupChange::RemoveLearner(node) => {
+                replica.members().may_remove_learner(node).map_err(|error| change_error(group, error))?;
+                if group == META_GROUP {
+                    return Err(conflict(format!(
+                        "node {node} cannot run without its replica of group {META_GROUP}, which stores the cluster \
+                         metadata; remove the whole node with DELETE /v1/cluster/nodes/{node}"
+                    )));
+                }
+            }
+            GroupChange::RemoveVoter(node) => {
+                replica.members().may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
+                if node == self.storage.id {
+                    // The next leader executes the removal. This error makes the caller retry there.
+                    let transferees = self.admin.nodes_with_free_space().await;
+                    if replica.members().transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await
+                    {
+                        return Err(change_error(group, ChangeError::NotLeader(None)));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn execute_change(
@@ -220,6 +256,10 @@ impl Membership {
                 replica.members().promote(node).await?;
             }
             GroupChange::AddLearner(_) => catch_up.await?,
+            // Every node needs a replica of the cluster metadata.
+            GroupChange::RemoveVoter(_) if replica.id() == META_GROUP => {
+                return replica.members().demote(node).await;
+            }
             GroupChange::RemoveVoter(_) => replica.members().remove_voter(node).await?,
             GroupChange::RemoveLearner(_) => replica.members().remove_learner(node).await?,
         }
@@ -310,11 +350,11 @@ impl Membership {
     /// Removes a node from every group and then from the cluster. This node coordinates the operation.
     pub async fn remove_node(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
         let metadata = self.metadata.read_for_update().await?;
-        if node == self.storage.id
-            && let Some(&other) = metadata.nodes.keys().find(|&&other| other != node)
-        {
+        if node == self.storage.id && metadata.nodes.len() > 1 {
             // This node will stop once it is removed, so it could not complete the operation.
-            return self.admin.call_node(other, &AdminRequest::RemoveNode { node }, ADMIN_RPC_TIMEOUT).await;
+            let nodes =
+                metadata.nodes.keys().copied().filter(|&other| metadata.may_join_groups(other)).collect();
+            return self.admin.call_any_other(nodes, &AdminRequest::RemoveNode { node }).await;
         }
         // A node that is already removed is accepted, so that a new request completes an interrupted removal.
         if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
@@ -324,7 +364,7 @@ impl Membership {
             let detail = format!("cannot remove node {node}: it is the last node of the cluster");
             return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail));
         }
-        for group in metadata.groups.keys().copied().chain([META_GROUP]) {
+        for group in self.data_groups_of(&metadata, node).await.into_iter().chain([META_GROUP]) {
             self.await_removable(group, node).await?;
         }
         let operation = self.operations.create("remove-node", None, Some(node));
@@ -334,12 +374,25 @@ impl Membership {
         Ok(operation)
     }
 
+    /// Returns the data groups that may have a replica on a node, according to the metadata or to their leader.
+    /// Removing the node does not depend on the other groups, which may have lost their quorum.
+    async fn data_groups_of(&self, metadata: &ClusterMetadata, node: NodeId) -> Vec<GroupId> {
+        let checks = metadata.groups.keys().map(async |&group| {
+            if metadata.may_have_replica(group, node) {
+                return Some(group);
+            }
+            let view = timeout(VIEW_TIMEOUT, self.admin.view_from_leader(group)).await.ok()?.ok()?;
+            (view.summary.voters.contains(&node) || view.summary.learners.contains(&node)).then_some(group)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
     /// Removes a node from the data groups and the metadata, then waits for the meta group's leader to remove
     /// it from the meta group during reconciliation.
     async fn remove_everywhere(&self, node: NodeId) -> Result<()> {
         loop {
-            let groups: Vec<GroupId> = self.metadata.read().await?.0.groups.keys().copied().collect();
-            for group in groups {
+            let (metadata, _) = self.metadata.read().await?;
+            for group in self.data_groups_of(&metadata, node).await {
                 self.remove_from(group, node).await?;
             }
             let expel = |metadata: &mut ClusterMetadata| {
@@ -408,7 +461,7 @@ impl Membership {
 
     /// Starts a membership change on the group's leader, and waits for its result.
     pub(crate) async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
-        let request = AdminRequest::Change { group, change, reason: None };
+        let request = AdminRequest::Change { group, change, origin: ChangeOrigin::Operation };
         let mut operation: Operation = self.admin.query_leader(group, &request).await?;
         // The operation fails when its progress or its leader stops.
         while operation.state == OperationState::Running {
@@ -461,6 +514,27 @@ impl Membership {
     }
 }
 
+/// Fails unless the node of an addition may receive a replica of the group.
+fn check_addition(metadata: &ClusterMetadata, group: GroupId, change: GroupChange) -> Result<()> {
+    let node = change.node();
+    if !metadata.may_join_groups(node) {
+        return Err(conflict(format!("node {node} is leaving the cluster")));
+    }
+    if change == GroupChange::AddVoter(node) && metadata.drained.contains(&node) {
+        return Err(conflict(format!(
+            "node {node} is drained, so it would lose its vote again; first send {{\"drained\":false}} to \
+             PUT /v1/cluster/nodes/{node} (`quorate node drain {node} --undo`)"
+        )));
+    }
+    let others = metadata.groups.iter().filter(|(id, nodes)| **id != group && nodes.contains(&node));
+    if group != META_GROUP && others.count() >= REPLICAS_MAX {
+        return Err(conflict(format!(
+            "node {node} has the maximum of {REPLICAS_MAX} replicas; choose another node"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
 /// are left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
@@ -501,7 +575,14 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
         "without node {node}, group {group} would have {rest} voters, {healthy} of them healthy, \
             which is not a quorum"
     );
-    Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
+    Err(would_lose_quorum(group, &detail))
+}
+
+fn would_lose_quorum(group: GroupId, problem: &str) -> Error {
+    let detail = format!(
+        "{problem}; first start the voters that are down, or add a voter with POST /v1/cluster/groups/{group}/voters"
+    );
+    Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group)
 }
 
 /// Returns whether a failed membership change is worth repeating: another change was in progress, or the
@@ -516,8 +597,11 @@ pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
         ChangeError::NotLeader(hint) => {
             Error { leader: hint, ..Error::not_applied(ErrorKind::NoLeader, detail) }.retry_after_ms(150)
         }
-        ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
-        ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
+        ChangeError::WouldLoseQuorum(_) => would_lose_quorum(group, &detail),
+        ChangeError::InProgress => Error::not_applied(
+            ErrorKind::OperationRunning,
+            format!("{detail}; try again when GET /v1/operations shows that it has ended"),
+        ),
         ChangeError::Unresponsive(_) | ChangeError::Lagging(_) => conflict(detail),
         ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownNode, detail),
         ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),

@@ -53,7 +53,13 @@ impl ReplicaGc {
         };
         for group in self.storage.replicas.all() {
             let since = self.leaderless_since(group.id(), is_orphaned(&group));
-            if since.is_some_and(|since| since.elapsed() > ORPHAN_CHECK_AFTER) {
+            // A voter that was removed while its node was down keeps the node unready, so it is checked at once.
+            let is_unlisted = self.requests.router.metadata().is_some_and(|metadata| {
+                metadata.groups.contains_key(&group.id())
+                    && !metadata.may_have_replica(group.id(), self.storage.id)
+            });
+            let was_removed = is_unlisted && group.status().voters().contains(&self.storage.id);
+            if since.is_some_and(|since| was_removed || since.elapsed() > ORPHAN_CHECK_AFTER) {
                 self.retire(group.id()).await;
             }
         }

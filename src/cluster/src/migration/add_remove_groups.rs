@@ -86,7 +86,7 @@ impl Migration {
         let empty = metadata.groups.keys().find(|group| !with_slots.contains(group));
         empty.map_or(Ok(()), |group| {
             let detail = format!(
-                "group {group} has too few replicas to get slots; unless `quorate rebalance status` says paused, it gets them \
+                "group {group} has too few replicas to get slots; unless rebalancing is paused, it gets them \
                  once another node is up"
             );
             Err(conflict(detail))
@@ -141,8 +141,16 @@ impl Migration {
         let nodes = metadata.nodes.iter();
         let nodes = nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) }));
         let groups = metadata.groups.iter();
-        let groups = groups
-            .map(|(&id, voters)| (id, PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() }));
+        let groups = groups.map(|(&id, voters)| {
+            (
+                id,
+                PlacedGroup {
+                    voters: voters.clone(),
+                    manual_voters: metadata.manual_voters.get(&id).copied(),
+                    ..PlacedGroup::default()
+                },
+            )
+        });
         Placement {
             replication_factor: metadata.replication_factor,
             nodes: nodes.collect(),

@@ -20,6 +20,8 @@ const TOO_FEW_VOTERS: &str = "too few voters are on nodes that are not lost or d
 pub(crate) struct MetaGroup {
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
     pub(crate) replication_factor: usize,
+    /// The number of voters that an operator has chosen, if the group is placed manually.
+    pub(crate) manual_voters: Option<usize>,
     pub(crate) leader: NodeId,
     pub(crate) voters: BTreeSet<NodeId>,
     /// The learners that have nearly all of the log.
@@ -52,6 +54,9 @@ impl MetaGroup {
         if let Some(&node) = lost.first() {
             return Some((VoteChange::Demote(node), "the node is lost or being drained"));
         }
+        if self.manual_voters.is_some() {
+            return None;
+        }
         Some((self.spread(&staying)?, "one zone has half of the votes or more"))
     }
 
@@ -66,9 +71,18 @@ impl MetaGroup {
         })
     }
 
+    fn apply_vote_change(&mut self, change: VoteChange) {
+        let (node, from, to) = match change {
+            VoteChange::Promote(node) => (node, &mut self.caught_up, &mut self.voters),
+            VoteChange::Demote(node) => (node, &mut self.voters, &mut self.caught_up),
+        };
+        from.remove(&node);
+        to.insert(node);
+    }
+
     /// The cluster needs its metadata, so this group must tolerate as many failures as the data groups.
     fn voters_target(&self) -> usize {
-        self.replication_factor.clamp(META_VOTERS_TARGET, META_VOTERS_MAX)
+        self.manual_voters.unwrap_or(self.replication_factor.clamp(META_VOTERS_TARGET, META_VOTERS_MAX))
     }
 
     fn trust(&self, node: NodeId) -> NodeTrust {
@@ -134,7 +148,7 @@ mod tests {
         let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Stable };
         let nodes: BTreeMap<_, _> = (1..).zip(zones.chars().map(node)).collect();
         let (voters, caught_up) = nodes.keys().partition(|&&node| node <= voters);
-        MetaGroup { nodes, replication_factor: 3, leader: 1, voters, caught_up }
+        MetaGroup { nodes, replication_factor: 3, manual_voters: None, leader: 1, voters, caught_up }
     }
 
     /// Makes all changes and returns the voters.
@@ -204,6 +218,14 @@ mod tests {
             meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
             assert_eq!(settle(meta), expected);
         }
+    }
+
+    #[test]
+    fn manually_chosen_voters_stay_until_one_is_lost() {
+        let mut meta = MetaGroup { manual_voters: Some(2), ..group("aabcc", 2) };
+        assert_eq!(meta.next_change(), None);
+        meta.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
+        assert_eq!(settle(meta), [1, 3]);
     }
 
     proptest! {

@@ -10,6 +10,8 @@
 //! Rules 3 and 4 only add a replica; rule 2 then removes the least needed one. Each such pair spreads a group
 //! over more zones or evens out the nodes, so the process terminates.
 //!
+//! In a manually placed group, rules 1 and 2 only replace lost voters, and rules 3 and 4 do not apply.
+//!
 //! Load is measured in hundredths of an empty group: `BASE_WEIGHT`, plus as much again for a group of average
 //! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
 //! and leaderships, unless some groups are much larger or busier.
@@ -71,6 +73,8 @@ pub(crate) struct PlacedNode {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PlacedGroup {
     pub(crate) voters: BTreeSet<NodeId>,
+    /// The number of voters that an operator has chosen, if the group is placed manually.
+    pub(crate) manual_voters: Option<usize>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) load: GroupLoad,
     /// Whether its membership cannot change now. The rules skip it, so that it does not block other groups.
@@ -232,6 +236,10 @@ impl Placement {
         nodes.filter_map(|node| Some(&self.nodes.get(&node)?.zone)).collect::<BTreeSet<_>>().len()
     }
 
+    pub(crate) fn voters_target(&self, group: &PlacedGroup) -> usize {
+        group.manual_voters.unwrap_or(self.replication_factor)
+    }
+
     fn remove_replaced(&self, group: &PlacedGroup) -> Option<Advice> {
         let node = group.voters.iter().copied().find(|&node| self.trust(node) == NodeTrust::Replaced)?;
         Some((MoveKind::RemoveReplica, node, REJOINED.to_owned()))
@@ -240,13 +248,13 @@ impl Placement {
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
         let working: BTreeSet<_> =
             group.voters.iter().copied().filter(|&node| !self.trust(node).is_lost()).collect();
-        if working.len() >= self.replication_factor {
+        if working.len() >= self.voters_target(group) {
             return None;
         }
         let reason = format!(
             "{} of the {} replicas are on nodes that are not lost or draining",
             working.len(),
-            self.replication_factor
+            self.voters_target(group)
         );
         Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
     }
@@ -266,15 +274,15 @@ impl Placement {
 
     fn shrink(&self, group: &PlacedGroup) -> Option<Advice> {
         let voters = || group.voters.iter().copied();
-        if voters().len() <= self.replication_factor {
+        if voters().len() <= self.voters_target(group) {
             return None;
         }
         if let Some(lost) = voters().find(|&node| self.trust(node).is_lost()) {
             let reason = "the node is lost or being drained, and has been replaced";
             return Some((MoveKind::RemoveReplica, lost, reason.to_owned()));
         }
-        // Remove no replica while another one may be down.
-        if !voters().all(|node| self.is_stable(node)) {
+        // Remove no replica that an operator has chosen, and none while another one may be down.
+        if group.manual_voters.is_some() || !voters().all(|node| self.is_stable(node)) {
             return None;
         }
         let zones_without = |gone| self.zones(voters().filter(move |&node| node != gone));
@@ -288,16 +296,19 @@ impl Placement {
         Some((MoveKind::RemoveReplica, needed_least, reason))
     }
 
-    /// Returns whether a group is as it should be, so that a replica can move.
-    fn is_fully_replicated(&self, group: &PlacedGroup) -> bool {
+    /// Returns whether a group is placed automatically and fully replicated, so that a replica can move.
+    fn may_move_replica(&self, group: &PlacedGroup) -> bool {
         let are_stable = || group.voters.iter().all(|&node| self.is_stable(node));
-        !group.is_stuck && group.voters.len() == self.replication_factor && are_stable()
+        group.manual_voters.is_none()
+            && !group.is_stuck
+            && group.voters.len() == self.replication_factor
+            && are_stable()
     }
 
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
         let zones = self.zones(group.voters.iter().copied());
         let stable = self.nodes.keys().copied().filter(|&node| self.is_stable(node));
-        if !self.is_fully_replicated(group) || zones == group.voters.len() || zones == self.zones(stable) {
+        if !self.may_move_replica(group) || zones == group.voters.len() || zones == self.zones(stable) {
             return None;
         }
         let reason = "replicas of the group share a zone".to_owned();
@@ -313,10 +324,8 @@ impl Placement {
         free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
         free.sort_by_key(|node| loads[node]);
         free.into_iter().find_map(|node| {
-            let healthy = self
-                .groups
-                .iter()
-                .filter(|(_, of)| self.is_fully_replicated(of) && !of.voters.contains(&node));
+            let healthy =
+                self.groups.iter().filter(|(_, of)| self.may_move_replica(of) && !of.voters.contains(&node));
             let moves = healthy.flat_map(|(&group, of)| of.voters.iter().map(move |&from| (group, of, from)));
             let better = moves.filter(|(group, of, from)| {
                 let after = of.voters.iter().copied().filter(|voter| voter != from).chain([node]);

@@ -230,15 +230,27 @@ proptest! {
 }
 
 #[test]
-fn manual_voter_change_is_undone_only_if_the_plan_reverts_that_replica() {
-    let mut cluster = placement(&["a", "b", "c", "c"], &[&[1, 2, 3]]);
-    let reason = cluster.clone().undoes(1, 4, true);
-    assert_eq!(reason.as_deref(), Some("the replication factor is 3, so the group can release a replica"));
-    assert!(cluster.clone().undoes(1, 2, false).is_some(), "only node 2 is in zone b");
-    assert_eq!(cluster.clone().undoes(1, 3, true), None, "it is a voter already");
-    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
-    assert_eq!(cluster.clone().undoes(1, 4, true), None, "it replaces the lost node");
-    assert_eq!(cluster.undoes(1, 3, false), None, "another node replaces it");
+fn manually_placed_group_only_has_its_lost_voters_replaced() {
+    for voters in [&[1, 2][..], &[1, 2, 3], &[1, 2, 3, 4, 5]] {
+        // The groups share one zone and leave node 6 empty, which automatic placement would correct.
+        let mut cluster = placement(&["a", "a", "a", "a", "a", "b"], &[voters; 3]);
+        for group in cluster.groups.values_mut() {
+            group.manual_voters = Some(voters.len());
+        }
+        assert_eq!(cluster.replica_move(), None, "{voters:?}");
+        cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
+        assert_eq!(settle(&mut cluster), 6);
+        let expected: BTreeSet<NodeId> =
+            voters.iter().map(|&node| if node == 2 { 6 } else { node }).collect();
+        assert!(cluster.groups.values().all(|group| group.voters == expected), "{cluster:?}");
+    }
+}
+
+#[test]
+fn voter_of_an_interrupted_manual_addition_stays() {
+    let mut cluster = placement(&[""; 5], &[&[1, 2, 3, 4]]);
+    cluster.groups.get_mut(&1).unwrap().manual_voters = Some(3);
+    assert_eq!(cluster.replica_move(), None);
 }
 
 #[test]

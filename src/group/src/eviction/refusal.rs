@@ -45,7 +45,8 @@ impl GroupQuotas {
         Some(format!(
             "the namespace has {used} {unit} in this group, whose share of the quota is {max}, and its eviction \
              policy {} finds no key to evict; delete keys, raise the quota with `quorate namespace set \
-             --{setting}`, or let any key be evicted with `--eviction allkeys-s3-fifo`",
+             --{setting}`, or let any key be evicted with `--eviction allkeys-s3-fifo` \
+             (over HTTP: PATCH /v1/namespaces/NAME)",
             own.eviction.redis_name()
         ))
     }

@@ -141,6 +141,12 @@ pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiR
     json(&Nodes { nodes: admin.with_deadline(app.node.status().nodes()).await? })
 }
 
+pub(crate) async fn node(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri())?;
+    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
+    json(&admin.with_deadline(app.node.status().node(node)).await?)
+}
+
 pub(crate) async fn add_node(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri())?;
     let AddNodeBody { id, http, peer, zone } =

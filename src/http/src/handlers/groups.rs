@@ -7,7 +7,7 @@ use axum::response::IntoResponse;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_cluster::GroupChange;
-use quorate_common::api_types::GroupView;
+use quorate_common::api_types::{GroupSummary, GroupView, PlacementMode};
 use serde::{Deserialize, Serialize};
 
 use super::operations::{AdminRequest, group, node_id};
@@ -62,6 +62,26 @@ pub(crate) struct MoveSlotsBody {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Groups {
     groups: Vec<GroupView>,
+}
+
+/// The members of a group.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Voters {
+    group: GroupId,
+    /// The leader, if there is one.
+    leader: Option<NodeId>,
+    voters: Vec<NodeId>,
+    learners: Vec<NodeId>,
+    placement: PlacementMode,
+}
+
+/// A group and how its voters are now chosen.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct PlacementChanged {
+    group: GroupId,
+    placement: PlacementMode,
 }
 
 /// A group and its new leader.
@@ -122,6 +142,21 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }
 
+pub(crate) async fn voters(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri())?;
+    let group = group(request.uri())?;
+    let view = admin.with_deadline(app.node.status().group(group, false, false)).await?;
+    let GroupSummary { leader, voters, learners, placement, .. } = view.summary;
+    json(&Voters { group, leader, voters, learners, placement })
+}
+
+pub(crate) async fn place_automatically(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri())?;
+    let group = group(request.uri())?;
+    admin.with_deadline(app.node.membership().place_automatically(group)).await?;
+    json(&PlacementChanged { group, placement: PlacementMode::Automatic })
+}
+
 pub(crate) async fn add_voter(State(app): State<AppState>, request: Request) -> ApiResult {
     add(&app, request, GroupChange::AddVoter).await
 }
@@ -168,7 +203,6 @@ async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupCha
 }
 
 async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
-    admin.with_deadline(app.node.rebalancer().check_group_change(group, change)).await?;
     let operation = admin.with_deadline(app.node.membership().change_group(group, change)).await?;
     admin.operation_response(&app.node, operation).await
 }

@@ -101,6 +101,9 @@ pub struct ClusterMetadata {
     pub adds_groups: bool,
     /// The number of voters that each data group should have.
     pub replication_factor: usize,
+    /// The manually placed groups, each with the number of voters that the operator's last change has left.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub manual_voters: BTreeMap<GroupId, usize>,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub rebalances: bool,
     /// Whether automatic slot migration is suspended because an operator cancelled the last one. Otherwise it
@@ -185,6 +188,7 @@ impl BootstrapPlan {
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             adds_groups: self.adds_groups,
             replication_factor: self.replication_factor,
+            manual_voters: BTreeMap::new(),
             rebalances: self.rebalances,
             slot_migration_paused: false,
             slots: slots.ranges().to_vec(),
@@ -359,9 +363,27 @@ impl ClusterMetadata {
     pub fn voters_required(&self, group: GroupId) -> usize {
         match group {
             _ if self.nodes.len() == 1 && self.removed.is_empty() => 1,
-            META_GROUP => self.replication_factor.min(META_VOTERS_MAX),
-            _ => self.replication_factor,
+            META_GROUP => self.voters_target(group).min(META_VOTERS_MAX),
+            _ => self.voters_target(group),
         }
+    }
+
+    /// Returns the number of voters that an operator has chosen for a group, or else the replication factor.
+    pub fn voters_target(&self, group: GroupId) -> usize {
+        self.manual_voters.get(&group).copied().unwrap_or(self.replication_factor)
+    }
+
+    /// Returns whether a node is listed as a replica of a group, or an unfinished addition may have made it one.
+    pub fn may_have_replica(&self, group: GroupId, node: NodeId) -> bool {
+        let is_unfinished = |operation: &Operation| {
+            operation.group == Some(group)
+                && operation.node == Some(node)
+                && operation.state != OperationState::Done
+                && REPLICA_ADDITION_KINDS.contains(&operation.kind.as_str())
+        };
+        group == META_GROUP
+            || self.groups.get(&group).is_some_and(|nodes| nodes.contains(&node))
+            || self.operations.iter().any(is_unfinished)
     }
 
     /// Returns the advertised address of a node's standalone RESP port.
@@ -438,6 +460,7 @@ impl ClusterMetadata {
     /// Removes a group from the metadata, after it has been closed to new slots.
     pub fn forget_group(&mut self, group: GroupId) {
         self.groups.remove(&group);
+        self.manual_voters.remove(&group);
         self.slot_epochs.remove(&group);
         self.removed_groups.insert(group);
         self.consistency.mismatches.retain(|mismatch| mismatch.group != group);
@@ -446,9 +469,9 @@ impl ClusterMetadata {
     /// Returns the groups eligible to own slots. A new group is eligible only once it has all its replicas.
     pub fn groups_with_slots(&self) -> BTreeSet<GroupId> {
         let nodes = self.nodes.keys().filter(|node| !self.drained.contains(node)).count();
-        let (table, replicas) = (self.table(), self.replication_factor.min(nodes));
-        let may_have = |(group, nodes): &(&GroupId, &BTreeSet<_>)| {
-            nodes.len() >= replicas || !table.slots_of(**group).is_empty()
+        let table = self.table();
+        let may_have = |(group, replicas): &(&GroupId, &BTreeSet<_>)| {
+            replicas.len() >= self.voters_target(**group).min(nodes) || !table.slots_of(**group).is_empty()
         };
         self.groups.iter().filter(may_have).map(|(group, _)| *group).collect()
     }
@@ -502,6 +525,7 @@ impl ClusterMetadata {
         self.removed.extend(self.nodes.keys().copied().filter(|other| *other != node));
         self.nodes.retain(|other, _| *other == node);
         self.drained.clear();
+        self.manual_voters.clear();
         for operation in self.operations.iter_mut().filter(|known| known.state == OperationState::Running) {
             operation.state = OperationState::Failed;
         }

@@ -30,7 +30,8 @@ use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
-    or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo`";
+    or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
+    (over HTTP: PATCH /v1/cluster/config or /v1/namespaces/default)";
 
 /// Decides whether this node accepts a request.
 pub struct Admission {

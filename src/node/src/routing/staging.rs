@@ -161,7 +161,7 @@ pub(crate) fn rejected(group: GroupId, rejection: &Rejection) -> Error {
         Rejection::OverBudget => (
             ErrorKind::QuotaExceeded,
             "the values that are being imported exceed the namespace's quota; raise it with `quorate namespace set \
-             --memory-max`"
+             --memory-max` or PATCH /v1/namespaces/NAME"
                 .to_owned(),
         ),
         _ => (ErrorKind::Timeout, "the transfer stalled and was aborted; try again".to_owned()),

@@ -19,6 +19,7 @@ async fn cluster_status_is_reported() {
     assert_eq!(slots, 16_384);
 
     assert_eq!(client.get("/v1/cluster/nodes").await.json(200)["nodes"][0]["id"], 1);
+    assert_eq!(client.get("/v1/cluster/nodes/1").await.json(200)["state"], "active");
     let groups = client.get("/v1/cluster/groups").await.json(200);
     assert_eq!(groups["groups"].as_array().unwrap().len(), 3);
     let group = client.get("/v1/cluster/groups/1?local=true&digest=true").await.json(200);
@@ -45,6 +46,7 @@ async fn unknown_groups_nodes_and_operations_are_404() {
     }
     client.get("/v1/operations/none").await.problem(404, "unknown-operation");
     client.get("/v1/operations/%ff").await.problem(404, "unknown-operation");
+    client.get("/v1/cluster/nodes/9").await.problem(404, "unknown-node");
     client.delete("/v1/cluster/nodes/9").await.problem(404, "unknown-node");
     client.delete("/v1/cluster/nodes/x").await.problem(404, "unknown-node");
     client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.problem(404, "unknown-node");

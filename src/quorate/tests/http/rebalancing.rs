@@ -1,10 +1,15 @@
-//! Changing the replication factor online, and the refusal of manual changes that the rebalancer would undo.
+//! Changing the replication factor online, and manual changes while the rebalancer is on.
 
 use serde_json::json;
 
 use crate::support::{Client, Cluster, eventually};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
+
+#[track_caller]
+fn assert_detail(problem: &serde_json::Value, expected: &str) {
+    assert!(problem["detail"].as_str().unwrap().contains(expected), "{problem}");
+}
 
 async fn await_voters_per_group(client: &Client, count: usize) {
     eventually("every data group has the new number of voters", || async {
@@ -51,36 +56,56 @@ async fn dry_run_and_invalid_factors_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_that_would_be_undone_are_refused_until_rebalancing_is_paused() {
+async fn slot_move_that_would_be_undone_is_refused_until_rebalancing_is_paused() {
     let cluster = Cluster::of_with(3, |config| config.groups = 3).await;
     let client = cluster.client(0);
-    let (voter, slots) = ("/v1/cluster/groups/1/voters/3?wait=30s", "/v1/cluster/slots?wait=30s");
+    let slots = "/v1/cluster/slots?wait=30s";
     let all_slots = r#"{"first":0,"last":16383,"to":1}"#;
     client.put(REBALANCE, r#"{"paused":false}"#).await.json(200);
-    for refused in [client.delete(voter).await, client.post(slots, all_slots).await] {
-        let problem = refused.not_applied(409, "conflict");
-        assert!(problem["detail"].as_str().unwrap().contains("quorate rebalance pause"), "{problem}");
-    }
-    client.delete("/v1/cluster/groups/0/voters/3").await.not_applied(409, "conflict");
+    let problem = client.post(slots, all_slots).await.not_applied(409, "conflict");
+    assert_detail(&problem, "PUT /v1/cluster/rebalance");
     client.post(slots, r#"{"first":0,"last":0,"to":2}"#).await.json(200);
 
     client.put(REBALANCE, r#"{"paused":true}"#).await.json(200);
-    client.delete(voter).await.json(200);
     client.post(slots, all_slots).await.json(200);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_cannot_be_removed_from_the_meta_group_alone() {
-    let cluster = Cluster::of(3).await;
+async fn voters_of_the_meta_group_change_but_every_node_keeps_its_replica() {
+    let cluster = Cluster::of_with(3, |config| config.rebalance = true).await;
     let client = cluster.client(0);
-    client.put(REBALANCE, r#"{"paused":true}"#).await.json(200);
+    let meta = "/v1/cluster/groups/0";
+    assert_eq!(client.get("/v1/cluster/groups").await.json(200)["groups"][0]["slots"], 0);
     for role in ["voters", "learners"] {
-        let refused = client.delete(&format!("/v1/cluster/groups/0/{role}/3?wait=30s")).await;
-        let problem = refused.not_applied(409, "conflict");
-        assert!(problem["detail"].as_str().unwrap().contains("quorate node remove 3"), "{problem}");
+        client.delete(&format!("{meta}/{role}/9")).await.not_applied(404, "unknown-node");
     }
-    assert_eq!(client.get("/v1/cluster/groups/0").await.json(200)["voters"], json!([1, 2, 3]));
+    let leader = client.get(meta).await.json(200)["leader"].take();
+    client.delete(&format!("{meta}/voters/{leader}?wait=30s")).await.json(200);
+    let problem = client.delete(&format!("{meta}/learners/{leader}")).await.not_applied(409, "conflict");
+    assert_detail(&problem, &format!("DELETE /v1/cluster/nodes/{leader}"));
+    let plan = client.get(REBALANCE).await.json(200);
+    assert!(plan["next"].as_array().unwrap().iter().all(|next| next["group"] != 0), "{plan}");
+    let members = client.get(&format!("{meta}/voters")).await.json(200);
+    assert!(members["learners"] == json!([leader]) && members["placement"] == "manual", "{members}");
+
+    client.delete(&format!("{meta}/placement")).await.json(200);
+    let is_restored = async || (client.get(meta).await.json(200)["voters"] == json!([1, 2, 3])).then_some(());
+    eventually("the third voter is back", is_restored).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_changes_leave_the_placement_automatic() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let refused = client.post("/v1/cluster/groups/1/learners?wait=30s", r#"{"node":1}"#).await;
+    assert_detail(&refused.not_applied(409, "conflict"), "DELETE /v1/cluster/groups/1/voters/1");
+    client.delete("/v1/cluster/groups/1/voters/1").await.not_applied(409, "would-lose-quorum");
+    client.delete("/v1/cluster/groups/9/placement").await.not_applied(404, "unknown-group");
+    let expected =
+        json!({ "group": 1, "leader": 1, "voters": [1], "learners": [], "placement": "automatic" });
+    assert_eq!(client.get("/v1/cluster/groups/1/voters").await.json(200), expected);
     cluster.stop().await;
 }
 

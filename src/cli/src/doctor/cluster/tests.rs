@@ -38,7 +38,7 @@ fn group(id: u32) -> GroupView {
         voters: vec![1, 2, 3],
         learners: Vec::new(),
         slots,
-        health: None,
+        ..GroupSummary::default()
     };
     GroupView {
         summary,
@@ -93,6 +93,17 @@ fn healthy_cluster_passes_every_check() {
     let findings = findings_after(|_, _| {});
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
     assert_eq!(findings.len(), 13);
+}
+
+#[test]
+fn paused_rebalancing_is_a_problem_once_a_node_is_down() {
+    for (state, ok) in [("active", true), ("down", false)] {
+        let findings = findings_after(|cluster, _| {
+            cluster.rebalancing_paused = true;
+            cluster.nodes[2].state = state.into();
+        });
+        assert_eq!(findings.iter().find(|finding| finding.check == "placement").unwrap().ok, ok);
+    }
 }
 
 #[test]

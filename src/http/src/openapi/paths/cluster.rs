@@ -133,6 +133,10 @@ fn nodes(document: &mut Document) {
         .errors(&[InvalidValue, Conflict, OperationRunning]);
     document.add("get", "/v1/cluster/nodes", list);
     document.add("post", "/v1/cluster/nodes", add);
+    let show = admin(TAG, "showNode", "Show a node")
+        .json_response(200, "The node", &[], document.schema::<NodeView>())
+        .errors(&[UnknownNode]);
+    document.add("get", "/v1/cluster/nodes/{node}", show);
     let drained = document.schema::<DrainBody>();
     let drain = admin(TAG, "drainNode", "Drain a node of its replicas, or stop draining it")
         .description("Returns immediately. The node is drained once it is no longer a voter of any group.")

@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::cluster::{admin, long_running};
 use crate::handlers::groups::{
-    AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, SnapshotTaken,
+    AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, PlacementChanged, SnapshotTaken,
+    Voters,
 };
 use crate::openapi::document::Document;
 use crate::openapi::operation_builder::OperationSpec;
@@ -73,6 +74,18 @@ fn slots(document: &mut Document) {
 }
 
 fn replicas(document: &mut Document) {
+    let voters = admin(TAG, "listVoters", "List the voters and learners of a group")
+        .json_response(200, "The members", &[], document.schema::<Voters>())
+        .errors(&[UnknownGroup]);
+    document.add("get", "/v1/cluster/groups/{group}/voters", voters);
+    let automatic = admin(TAG, "placeAutomatically", "Return a group to automatic placement")
+        .description(
+            "Adding or removing a voter makes a group manually placed, and the rebalancer then only replaces its \
+             dead or drained voters. After this request it chooses all voters again.",
+        )
+        .json_response(200, "The group is placed automatically", &[], document.schema::<PlacementChanged>())
+        .errors(&[UnknownGroup, OperationRunning]);
+    document.add("delete", "/v1/cluster/groups/{group}/placement", automatic);
     for (path, one, add, remove) in [
         (
             "/v1/cluster/groups/{group}/voters",
