@@ -1,7 +1,7 @@
 //! Mutual exclusion check. A set-if-absent acquires a lock (a lease, if it has a TTL), which must never have
 //! two holders.
 
-use super::{Kind, Reporter, may_write, version};
+use super::{Kind, Reporter, latest_effect_ns, may_write, version};
 use crate::history::{Expect, Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
@@ -11,13 +11,14 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
         .filter_map(|op| Some((version(op)?, *op)))
         .collect();
     writes.sort_by_key(|(version, _)| *version);
-    // A write with unknown outcome may have released the lock.
-    let unknown = operations.iter().filter(|op| op.outcome == Outcome::Unknown && may_write(op));
-    let first_unknown_ns = unknown.map(|op| op.call_ns).min().unwrap_or(u64::MAX);
+    // A write without a version may have released the lock. Its outcome is unknown, or it used the Redis protocol.
+    let unordered: Vec<_> = operations.iter().filter(|op| may_write(op) && version(op).is_none()).collect();
     for pair in writes.windows(2) {
         let (before, after) = (pair[0].1, pair[1].1);
-        let certain = after.return_ns < first_unknown_ns;
-        if certain && is_grant(before) && is_grant(after) && grants_overlap(before, after) {
+        let may_be_released = || {
+            unordered.iter().any(|op| op.call_ns <= after.return_ns && latest_effect_ns(op) >= before.call_ns)
+        };
+        if is_grant(before) && is_grant(after) && grants_overlap(before, after) && !may_be_released() {
             report(Kind::GrantedTwice, after, Some(before));
         }
     }

@@ -107,6 +107,16 @@ fn lock_granted_twice() {
 }
 
 #[test]
+fn delete_without_a_version_releases_a_lock() {
+    let deleted = Output::Deleted { deleted: true, version: None };
+    let release = |call| op(call, call + 1, Input::Delete, Some(deleted.clone()), Outcome::Ok);
+    let history = |call| [lock(2, 3, 1, 100, None), release(call), lock(6, 7, 3, 200, None)];
+    assert_valid(&history(4));
+    assert_violation(Kind::GrantedTwice, &history(0));
+    assert_violation(Kind::GrantedTwice, &history(8));
+}
+
+#[test]
 fn absent_since_detects_intervening_write_and_delete() {
     let gone = [delete(0, 1, false, 3), set(2, 3, "a", 4), delete(4, 5, true, 5)];
     assert_violation(Kind::NotLinearizable, &[&gone[..], &[create_since(6, 7, 3, "b", 6)]].concat());
