@@ -16,6 +16,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Runs real nodes under faults and checks their histories.
 #[derive(Debug, Parser)]
 enum Arguments {
+    /// Check that a cluster of five nodes stays linearizable under faults, and write an HTML report. Takes about
+    /// a minute and needs no privileges.
+    Verify(commands::Verify),
     /// Check a Quorate history, such as one left by a failed test.
     Check {
         /// JSON lines, or EDN for transactions over lists.
@@ -57,6 +60,7 @@ enum Arguments {
 fn main() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     let passed = match Arguments::parse() {
+        Arguments::Verify(verify) => until_interrupted(verify.prepare().run(&mut out))?,
         Arguments::Check { file } if file.extension().is_some_and(|end| end == "edn") => {
             let verdict = transactions::check(&edn::parse_transactions(&std::fs::read_to_string(file)?)?);
             write!(out, "{verdict}")?;
@@ -108,7 +112,7 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 /// Runs until completion, Ctrl-C or SIGTERM. In every case, processes are killed and disks unmounted.
-fn until_interrupted(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn until_interrupted<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // Build the binary first. That may take minutes, which must not count against a round's timeout.
     binary::quorate()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;

@@ -12,9 +12,10 @@ use quorate_harness::cluster::Storage;
 use quorate_harness::crash::plan::{FaultKind, Plan};
 use quorate_harness::fault_free_run::WorkloadRun;
 use quorate_harness::nemesis::Until;
+use quorate_harness::nemesis::verify::Verification;
 use quorate_harness::scenario::Scenario;
 use quorate_harness::workload::{Mix, Protocol};
-use quorate_harness::{crash, disk, failover, memory, nemesis, repair, seed};
+use quorate_harness::{crash, disk, failover, memory, nemesis, netns, repair, seed};
 
 #[cfg(feature = "mutants")]
 pub(crate) use self::simulated::Mutants;
@@ -27,6 +28,36 @@ pub(crate) enum Disk {
     Faulty,
     /// Ordinary directories: process crashes only, no power loss.
     Plain,
+}
+
+/// Options of the linearizability check.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Verify {
+    /// Read with consistency=local, which may be stale, to see the check fail.
+    #[arg(long)]
+    local_reads: bool,
+    /// How long faults are injected, in seconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(15..=600))]
+    seconds: u64,
+    /// Random seed. Default: a random one.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for the report, the histories and the logs. Default: a new temporary directory, which is kept.
+    #[arg(long)]
+    out: Option<PathBuf>,
+}
+
+impl Verify {
+    /// Determines which faults are available. This may restart the process in a user namespace.
+    pub(crate) fn prepare(self) -> Verification {
+        Verification {
+            partitions_unavailable: netns::acquire_privileges().err().map(|error| format!("{error:#}")),
+            seed: self.seed.unwrap_or_else(|| rand::random::<u32>().into()),
+            duration: Duration::from_secs(self.seconds),
+            local_reads: self.local_reads,
+            out: self.out,
+        }
+    }
 }
 
 /// Workloads without faults.

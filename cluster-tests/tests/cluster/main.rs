@@ -24,4 +24,5 @@ mod resp;
 mod snapshots;
 mod support;
 mod tls;
+mod verify;
 mod workloads;

@@ -53,6 +53,11 @@ pub async fn acquire_permit() -> anyhow::Result<SemaphorePermit<'static>> {
     acquire_permits(1).await
 }
 
+/// Waits until no other test runs processes.
+pub async fn acquire_all_permits() -> anyhow::Result<SemaphorePermit<'static>> {
+    acquire_permits(CONCURRENT_TESTS_MAX).await
+}
+
 async fn acquire_permits(count: u32) -> anyhow::Result<SemaphorePermit<'static>> {
     Ok(PERMITS.acquire_many(count).await?)
 }

@@ -37,6 +37,8 @@ const LOG_SEGMENT: u64 = 4 << 20;
 pub struct Options {
     /// Data groups; `None`: one for each initial node; `Some(0)`: automatic, which is the server's default.
     pub groups: Option<u32>,
+    /// Whether rebalancing and the size of log segments keep the server's defaults, rather than those of tests.
+    pub server_defaults: bool,
     /// Worker threads of each node; `None`: `QUORATE_THREADS` if it is set, and otherwise the server's default.
     pub threads: Option<u64>,
     /// Bytes of log after which a group takes a snapshot.
@@ -79,11 +81,11 @@ impl Options {
             ("--groups", Some(groups)),
             ("--threads", self.threads),
             ("--snapshot-log", self.snapshot_log),
-            ("--log-segment", self.log_segment.or(Some(LOG_SEGMENT))),
+            ("--log-segment", self.log_segment.or((!self.server_defaults).then_some(LOG_SEGMENT))),
             ("--snapshot-rate", self.snapshot_rate),
             ("--memory-max", self.memory_max),
         ];
-        let rebalance = if self.replace_after.is_some() { "yes" } else { "no" };
+        let rebalance = if self.server_defaults || self.replace_after.is_some() { "yes" } else { "no" };
         let given = sizes.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_string()]));
         let times = [("--replace-after", self.replace_after), ("--verify-interval", self.verify_interval)];
         let times = times.into_iter().filter_map(|(flag, ms)| Some([flag.to_owned(), format!("{}ms", ms?)]));

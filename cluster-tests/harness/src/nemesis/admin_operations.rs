@@ -34,6 +34,8 @@ pub(super) struct Job {
     pub(super) nodes: Vec<u64>,
     /// The nodes to try, in order. The first that responds gets the request.
     pub(super) endpoints: Vec<(u64, SocketAddr)>,
+    /// Whether the group must still tolerate the loss of a node. It then alternates between three and four voters.
+    pub(super) keeps_redundancy: bool,
     /// Random bits that select the change.
     pub(super) random_bits: u64,
     pub(super) events: Events,
@@ -53,7 +55,8 @@ impl Job {
             let Some((method, path, body)) = self.choose(&voters, &learners) else {
                 return "nothing to change".to_owned();
             };
-            let description = format!("{method} {path} {body} through {id}");
+            let shown_body = if body.is_null() { String::new() } else { format!(" {body}") };
+            let description = format!("{method} {path}{shown_body} at node {id}");
             return format!("{description}: {}", describe(force(node, method, &path, &body).await));
         }
         "no node responded".to_owned()
@@ -72,6 +75,10 @@ impl Job {
             (Method::DELETE, format!("{group}/{from}/{node}?wait={CHANGE_WAIT}"), Value::Null)
         };
         match self.kind {
+            Kind::Voter if self.keeps_redundancy && voters.len() > VOTERS_MIN => {
+                pick(voters).map(|node| remove("voters", node))
+            }
+            Kind::Voter if self.keeps_redundancy => pick(&outside).map(|node| add("voters", node)),
             Kind::Voter => match pick(&outside) {
                 Some(node) if voters.len() < VOTERS_MIN || self.random_bits & 1 << 40 == 0 => {
                     Some(add("voters", node))
@@ -178,6 +185,7 @@ mod tests {
             group: 2,
             nodes: (1..=5).collect(),
             endpoints: vec![],
+            keeps_redundancy: false,
             random_bits,
             events,
         };

@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::plan::{Kind, PlannedFault};
+use super::plan::{Kind, PlannedFault, Profile};
 use super::round::LOG_SEGMENT;
 use super::scheduler::{Injected, Injector, Undo};
 use super::{admin_operations, cpu_starvation};
@@ -37,8 +37,8 @@ impl Injector<'_> {
         random: &mut StdRng,
     ) -> anyhow::Result<Option<Injected>> {
         match planned.kind {
-            Kind::Kill | Kind::Power | Kind::Boot => self.kill(planned.kind, random).await,
-            Kind::Pause => self.pause(random).await,
+            Kind::Kill | Kind::Power | Kind::Boot => self.kill(planned, random).await,
+            Kind::Pause => self.pause(planned, random).await,
             Kind::Starve => self.starve(number, random).await,
             Kind::Rolling => self.terminate(planned.seed),
             Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => {
@@ -54,11 +54,16 @@ impl Injector<'_> {
         }
     }
 
-    async fn kill(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+    async fn kill(
+        &mut self,
+        planned: &PlannedFault,
+        random: &mut StdRng,
+    ) -> anyhow::Result<Option<Injected>> {
+        let kind = planned.kind;
         let mut victims = self.free_nodes(random).await;
         let all = self.cluster.ids().len();
         let count = if kind == Kind::Boot { 1 } else { [1, 1, all / 2 + 1, all][random.random_range(0..4)] };
-        victims.truncate(count);
+        victims.truncate(count.min(planned.victims_max));
         if victims.is_empty() {
             return Ok(None);
         }
@@ -87,9 +92,13 @@ impl Injector<'_> {
         Ok(Some((vec![id], Undo::Restart(id), String::new())))
     }
 
-    async fn pause(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+    async fn pause(
+        &mut self,
+        planned: &PlannedFault,
+        random: &mut StdRng,
+    ) -> anyhow::Result<Option<Injected>> {
         let mut victims = self.free_nodes(random).await;
-        victims.truncate(random.random_range(1..=self.cluster.ids().len()));
+        victims.truncate(random.random_range(1..=self.cluster.ids().len()).min(planned.victims_max));
         if victims.is_empty() {
             return Ok(None);
         }
@@ -125,7 +134,11 @@ impl Injector<'_> {
         } else {
             some_links(&nodes, random)
         };
-        let shape = shape.map_or_else(String::new, |shape| format!("{shape:?}: "));
+        let shape = match shape {
+            Some(shape) => format!("{shape:?}: "),
+            None if conditions.blocked_port.is_some() => "Firewall: ".to_owned(),
+            None => String::new(),
+        };
         let detail = format!("{shape}{conditions} on {}", describe(&links));
         self.failover.degrade_links(number, conditions, &links, &nodes);
         let concerned =
@@ -193,6 +206,7 @@ impl Injector<'_> {
             group,
             nodes: self.cluster.ids(),
             endpoints: nodes.iter().filter_map(|&id| Some((id, self.cluster.http(id).ok()?))).collect(),
+            keeps_redundancy: self.profile != Profile::Stress,
             random_bits: random.random(),
             events: self.events.clone(),
         };

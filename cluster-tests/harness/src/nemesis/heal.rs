@@ -25,7 +25,9 @@ impl Injector<'_> {
     /// Heals every fault and starts every stopped node.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.end_all().await?;
-        self.cluster.network()?.update_faults(crate::netns::conditions::NetworkFaults::clear);
+        if let Ok(network) = self.cluster.network() {
+            network.update_faults(crate::netns::conditions::NetworkFaults::clear);
+        }
         for id in self.cluster.ids() {
             if !self.cluster.is_running(id) && !self.leaving.contains(&id) && !self.zombies.contains(&id) {
                 self.cluster.start(id)?;
@@ -73,9 +75,9 @@ async fn check_serving(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
         let view: ClusterView = view.with_context(|| format!("node {id}, cluster"))?.parse()?;
         let leaderless: Vec<u32> = view.groups.iter().filter(|g| g.leader.is_none()).map(|g| g.id).collect();
         ensure!(leaderless.is_empty(), "node {id} sees no leader of groups {leaderless:?}");
-        for key in 0..keys {
-            let read =
-                client.execute(node, &workload::name(key), &Input::Get(Consistency::Linearizable)).await;
+        let reads: Vec<_> =
+            (0..keys).map(|key| (workload::name(key), Input::Get(Consistency::Linearizable))).collect();
+        for (key, read) in client.batch(node, &reads).await.into_iter().enumerate() {
             ensure!(read.outcome == Outcome::Ok, "node {id}, read of key {key}: {}", read.error);
         }
     }

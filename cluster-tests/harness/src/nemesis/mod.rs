@@ -21,6 +21,7 @@ pub mod results;
 mod round;
 mod scheduler;
 mod undo;
+pub mod verify;
 mod watchers;
 
 use std::io::Write;

@@ -36,6 +36,24 @@ const GROUPS: [u32; 3] = [1, 2, 3];
 const PROTOCOLS: [Protocol; 4] = [Protocol::Http, Protocol::Http, Protocol::Resp, Protocol::RespCluster];
 /// Fewest kinds of fault in a round.
 const KINDS_MIN: usize = 4;
+/// The faults of `verify`, which repeat in this order, so that even a short run has every kind.
+const VERIFY_CYCLE: [Kind; 5] = [Kind::Voter, Kind::Pause, Kind::Partition, Kind::Voter, Kind::Kill];
+/// How long a fault of `verify` lasts: long enough for an election and for writes at the new leader.
+const VERIFY_FAULT: Duration = Duration::from_millis(2500);
+/// The time between two faults of `verify`.
+const VERIFY_GAP: Duration = Duration::from_millis(1500);
+
+/// The configuration of a round's nodes and clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    /// Fault-injecting disks, and settings that make snapshots and replacements frequent.
+    Stress,
+    /// Ordinary directories, default settings, and Redis clients on the keys of the HTTP clients.
+    Verify {
+        /// Whether the read-only clients request `local` reads and record them as linearizable.
+        local_reads: bool,
+    },
+}
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -115,6 +133,8 @@ pub struct PlannedFault {
     pub duration: Duration,
     /// The kind of fault.
     pub kind: Kind,
+    /// The most nodes that a kill or a pause may affect.
+    pub victims_max: usize,
     /// The seed for the fault's other parameters.
     pub seed: u64,
 }
@@ -124,6 +144,8 @@ pub struct PlannedFault {
 pub struct Plan {
     /// The random seed.
     pub seed: u64,
+    /// The configuration of the nodes and the clients.
+    pub profile: Profile,
     /// The initial number of nodes.
     pub nodes: u64,
     /// Data groups.
@@ -154,8 +176,13 @@ impl Plan {
         let mut at = WARM_UP;
         while at < duration && !kinds.is_empty() {
             let kind = *kinds.choose_weighted(&mut random, |kind| kind.weight()).unwrap_or(&Kind::Kill);
-            let fault =
-                PlannedFault { at, duration: random_duration(&mut random), kind, seed: random.random() };
+            let fault = PlannedFault {
+                at,
+                duration: random_duration(&mut random),
+                kind,
+                victims_max: usize::MAX,
+                seed: random.random(),
+            };
             if faults.iter().filter(|other| other.at + other.duration > at).count() < concurrent_max {
                 match kind {
                     Kind::Rolling => faults.extend(rolling_restart(fault, nodes)),
@@ -168,7 +195,36 @@ impl Plan {
         faults.sort_by_key(|fault| fault.at);
         // Sampled last, so that existing seeds keep their faults.
         let protocol = *PROTOCOLS.choose(&mut random).unwrap_or(&Protocol::Http);
-        Self { seed, nodes, groups, protocol, kinds, duration, faults }
+        Self { seed, profile: Profile::Stress, nodes, groups, protocol, kinds, duration, faults }
+    }
+
+    /// The round of `verify`. Its schedule is fixed, and the seed selects the victims.
+    pub(super) fn for_verify(seed: u64, duration: Duration, has_partitions: bool, local_reads: bool) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut kinds = VERIFY_CYCLE.to_vec();
+        kinds.retain(|kind| has_partitions || *kind != Kind::Partition);
+        let mut faults = Vec::new();
+        let mut at = WARM_UP;
+        for &kind in kinds.iter().cycle() {
+            if at + VERIFY_FAULT > duration {
+                break;
+            }
+            // Most faults affect one node, so that the others keep writing and it returns with stale data. Only the
+            // third cycle may affect a majority or all nodes.
+            let victims_max = if faults.len() / kinds.len() == 2 { usize::MAX } else { 1 };
+            faults.push(PlannedFault {
+                at,
+                duration: VERIFY_FAULT,
+                kind,
+                victims_max,
+                seed: random.random(),
+            });
+            at += if kind == Kind::Voter { VERIFY_GAP } else { VERIFY_FAULT + VERIFY_GAP };
+        }
+        kinds.sort_unstable();
+        kinds.dedup();
+        let profile = Profile::Verify { local_reads };
+        Self { seed, profile, nodes: 5, groups: 3, protocol: Protocol::Http, kinds, duration, faults }
     }
 }
 

@@ -11,16 +11,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::near_cache::NearReader;
-use super::plan::SEED_STEP;
-use crate::client::Client;
+use super::plan::{Plan, Profile, SEED_STEP};
+use crate::client::{Client, OperationResult};
 use crate::workload;
 
-/// Readers per node.
+/// Readers per node in a stress round.
 const READERS: u64 = 2;
 /// How long to wait for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The pause between two reads of one reader.
 const PAUSE: Duration = Duration::from_millis(8);
+/// How long to wait for the response to a batch. It is shorter than a fault, so a paused node resumes with a recent request.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least time between the starts of two batches, which limits the size of the history.
+const BATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The first client id reserved for readers.
 const FIRST_CLIENT: u64 = 1_000_000;
 
@@ -32,18 +36,31 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Starts readers of keys `0..keys` at these nodes, plus one with a near cache per node. Times are
-    /// relative to `epoch`.
-    pub(super) fn start(nodes: &[(u64, SocketAddr)], keys: u64, seed: u64, epoch: Instant) -> Self {
+    /// Starts readers of keys `0..keys` at these nodes, plus one with a near cache per node in a stress
+    /// round. Times are relative to `epoch`.
+    pub(super) fn start(nodes: &[(u64, SocketAddr)], keys: u64, plan: &Plan, epoch: Instant) -> Self {
+        let seed = plan.seed;
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let mut tasks = JoinSet::new();
         for (index, &(node, address)) in nodes.iter().enumerate() {
-            let near = NearReader::new(nodes, index, (keys, seed), epoch);
-            tasks.spawn(near.run(stopped.clone()));
-            for number in 0..READERS {
+            if plan.profile == Profile::Stress {
+                let near = NearReader::new(nodes, index, (keys, seed), epoch);
+                tasks.spawn(near.run(stopped.clone()));
+            }
+            let readers = if plan.profile == Profile::Stress { READERS } else { 1 };
+            for number in 0..readers {
                 let client = FIRST_CLIENT + node * READERS + number;
                 let random = StdRng::seed_from_u64(seed ^ client.wrapping_mul(SEED_STEP));
-                let reader = Reader { client, node, address, keys, random, epoch, http: Client::default() };
+                let reader = Reader {
+                    client,
+                    node,
+                    address,
+                    keys,
+                    random,
+                    epoch,
+                    profile: plan.profile,
+                    http: Client::default(),
+                };
                 tasks.spawn(reader.run(stopped.clone()));
             }
         }
@@ -68,6 +85,7 @@ struct Reader {
     keys: u64,
     random: StdRng,
     epoch: Instant,
+    profile: Profile,
     http: Client,
 }
 
@@ -76,8 +94,14 @@ impl Reader {
         let mut history = Vec::new();
         while !*stopped.borrow() {
             // A read without a response has no effect, so it is not recorded.
-            history.extend(self.read().await);
-            sleep(PAUSE).await;
+            if let Profile::Verify { local_reads } = self.profile {
+                let interval = sleep(BATCH_INTERVAL);
+                history.extend(self.read_all(local_reads).await);
+                interval.await;
+            } else {
+                history.extend(self.read().await);
+                sleep(PAUSE).await;
+            }
         }
         history
     }
@@ -88,6 +112,28 @@ impl Reader {
         let input = Input::Get(level);
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
         let result = timeout(RESPONSE_TIMEOUT, self.http.execute(self.address, &key, &input)).await.ok()?;
+        self.record(key, input, call_ns, result)
+    }
+
+    /// Reads every key in one request, so that even a brief lag shows on a slow machine. The reads are recorded as
+    /// linearizable even with `local_reads`, so that the checker rejects the stale ones.
+    async fn read_all(&mut self, local_reads: bool) -> Vec<Operation> {
+        let level = if local_reads { Consistency::Local } else { Consistency::Linearizable };
+        let reads: Vec<_> = (0..self.keys).map(|key| (workload::name(key), Input::Get(level))).collect();
+        let call_ns = self.epoch.elapsed().as_nanos() as u64;
+        let results = timeout(BATCH_TIMEOUT, self.http.batch(self.address, &reads)).await.unwrap_or_default();
+        let mut history = Vec::new();
+        for ((key, _), mut result) in reads.into_iter().zip(results) {
+            if local_reads {
+                // A replica's group time lags too. Without it, only stale values count as violations.
+                result.time_ms = None;
+            }
+            history.extend(self.record(key, Input::Get(Consistency::Linearizable), call_ns, result));
+        }
+        history
+    }
+
+    fn record(&self, key: String, input: Input, call_ns: u64, result: OperationResult) -> Option<Operation> {
         let return_ns = self.epoch.elapsed().as_nanos() as u64;
         (result.outcome == Outcome::Ok).then_some(Operation {
             client: self.client,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::failover::FailoverLog;
 use super::fault_log::{Edge, Events};
 use super::node_replacement::AfterRemoval;
-use super::plan::{Kind, Plan, PlannedFault};
+use super::plan::{Kind, Plan, PlannedFault, Profile};
 use crate::admin;
 use crate::cluster::Cluster;
 use crate::crash::vote_monitor::VoteMonitor;
@@ -65,6 +65,7 @@ pub(super) struct Injector<'a> {
     votes: &'a VoteMonitor,
     pub(super) events: Events,
     pub(super) failover: &'a mut FailoverLog,
+    pub(super) profile: Profile,
     pub(super) groups: Vec<u64>,
     /// Nodes whose process is under an active fault. Other faults leave the process alone until it ends.
     pub(super) reserved: BTreeSet<u64>,
@@ -88,6 +89,7 @@ impl<'a> Injector<'a> {
         running: &'a RunningWorkload,
         votes: &'a VoteMonitor,
         failover: &'a mut FailoverLog,
+        profile: Profile,
     ) -> anyhow::Result<Self> {
         let groups = admin::data_groups(cluster).await?;
         let events = Events::create(cluster.dir(), running.epoch())?;
@@ -97,6 +99,7 @@ impl<'a> Injector<'a> {
             votes,
             events,
             failover,
+            profile,
             groups,
             reserved: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -115,9 +118,15 @@ impl<'a> Injector<'a> {
         plan: &Plan,
         injected: &mut BTreeMap<String, u64>,
     ) -> anyhow::Result<()> {
-        let started = Instant::now();
+        let mut started = Instant::now();
         for (number, at, edge) in schedule(plan) {
-            sleep_until(started + at.min(plan.duration)).await;
+            let due = started + at.min(plan.duration);
+            sleep_until(due).await;
+            if plan.profile != Profile::Stress && edge == Edge::Begin {
+                // On a slow machine, the next fault would interrupt every voter change. Postpone the rest of the plan.
+                while self.jobs.join_next().await.is_some() {}
+                started += due.elapsed();
+            }
             let planned = &plan.faults[number as usize];
             match edge {
                 Edge::Begin if self.begin(number, planned).await? => {

@@ -16,6 +16,7 @@ pub mod partition;
 mod shell;
 mod switch;
 mod tcp_reset;
+mod user_namespace;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,6 +26,7 @@ use anyhow::Context;
 
 use self::conditions::{CLIENTS, End, NetworkFaults};
 use self::switch::Switch;
+pub use self::user_namespace::acquire_privileges;
 
 /// Last byte of the clients' address.
 const CLIENTS_BYTE: u8 = 254;

@@ -1,11 +1,15 @@
 //! Pairs the begin and end events of faults into time intervals.
 
+use std::ops::Range;
+
 use serde::Serialize;
 
 use super::fault_log::{FaultEdge, FaultEvent};
 
 /// Nanoseconds in a second.
 const NS_PER_S: f64 = 1e9;
+/// The longest description that is used as a label in a chart.
+const LABEL_CHARS_MAX: usize = 20;
 
 /// The time interval of one fault.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -21,12 +25,21 @@ pub struct Band {
     /// The end, in seconds since the run began; `None` if the fault was instantaneous or its end was not
     /// recorded.
     pub to_s: Option<f64>,
+    /// The description of the end, such as the response to a voter change.
+    pub result: String,
 }
 
 impl Band {
     fn from(begin: &FaultEvent, from_s: f64) -> Self {
         let FaultEvent { kind, what, nodes, .. } = begin;
-        Self { kind: kind.clone(), what: what.clone(), nodes: nodes.clone(), from_s, to_s: None }
+        Self {
+            kind: kind.clone(),
+            what: what.clone(),
+            nodes: nodes.clone(),
+            from_s,
+            to_s: None,
+            result: String::new(),
+        }
     }
 
     /// Returns a human-readable label.
@@ -38,9 +51,31 @@ impl Band {
         format!("{}{what}{on}", self.kind)
     }
 
+    /// Returns a label for a chart: the start of the description if that is short, and otherwise the nodes.
+    pub fn short_label(&self) -> String {
+        let start = self.what.split(':').next().unwrap_or_default();
+        if (1..=LABEL_CHARS_MAX).contains(&start.chars().count()) {
+            start.to_lowercase()
+        } else {
+            name_nodes(&self.nodes)
+        }
+    }
+
     /// Returns the time at which the band ends in a chart, in seconds.
     pub fn end_s(&self) -> f64 {
         self.to_s.unwrap_or(self.from_s)
+    }
+}
+
+/// Formats node ids as `node 2` or `nodes 1,3`.
+pub fn name_nodes(nodes: &[u64]) -> String {
+    let mut nodes = nodes.to_vec();
+    nodes.sort_unstable();
+    let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
+    match &ids[..] {
+        [] => String::new(),
+        [id] => format!("node {id}"),
+        ids => format!("nodes {}", ids.join(",")),
     }
 }
 
@@ -58,6 +93,9 @@ pub fn bands(events: &[FaultEvent]) -> Vec<Band> {
                 let over = bands.iter_mut().find(|(begin, b)| b.to_s.is_none() && same(begin, event));
                 if let Some((_, band)) = over {
                     band.to_s = Some(t_s);
+                    if event.what != band.what {
+                        band.result.clone_from(&event.what);
+                    }
                 }
             }
         }
@@ -72,14 +110,12 @@ fn same(begin: &FaultEvent, end: &FaultEvent) -> bool {
     }
 }
 
-/// Assigns each band to the first free lane, so that no bands overlap. `width_s` is the minimum width of a
-/// band.
-pub fn lanes(bands: &[Band], width_s: f64) -> Vec<usize> {
+/// Assigns each extent to the first free lane, so that none overlap.
+pub fn lanes(extents: impl IntoIterator<Item = Range<f64>>) -> Vec<usize> {
     let mut free_from: Vec<f64> = Vec::new();
-    let mut lanes = Vec::with_capacity(bands.len());
-    for band in bands {
-        let end = band.end_s().max(band.from_s + width_s);
-        let lane = free_from.iter().position(|free| *free <= band.from_s).unwrap_or(free_from.len());
+    let mut lanes = Vec::new();
+    for Range { start, end } in extents {
+        let lane = free_from.iter().position(|free| *free <= start).unwrap_or(free_from.len());
         match free_from.get_mut(lane) {
             Some(free) => *free = end,
             None => free_from.push(end),
@@ -136,6 +172,6 @@ mod tests {
             ("partition: isolate 2", 5.0, Some(9.0)),
         ];
         assert_eq!(times, expected.map(|(label, from, to)| (label.to_owned(), from, to)));
-        assert_eq!(lanes(&bands, 2.0), [0, 1, 2, 0]);
+        assert_eq!(lanes([1.0..4.0, 2.0..4.0, 3.0..5.0, 5.0..9.0]), [0, 1, 2, 0]);
     }
 }

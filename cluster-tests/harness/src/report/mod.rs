@@ -10,6 +10,7 @@ pub mod fault_log;
 mod page;
 pub mod run_metadata;
 pub mod series;
+pub mod stale_read;
 pub mod summary;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use self::fault_intervals::Band;
 pub use self::fault_log::{FaultEdge, FaultEvent};
 pub use self::run_metadata::Run;
 use self::series::Point;
+use self::stale_read::StaleRead;
 use self::summary::Summary;
 
 /// The name of the history file in a run's directory.
@@ -44,12 +46,14 @@ const FAILURES_MAX: usize = 12;
 pub struct Report {
     /// The run's metadata.
     pub run: Run,
-    /// Whether the history passed all checks.
+    /// Whether the run passed all checks.
     pub valid: bool,
     /// The results by workload.
     pub summary: Summary,
     /// All consistency violations that were found.
     pub violations: Vec<Violation>,
+    /// The clearest stale read among the violations.
+    pub stale_read: Option<StaleRead>,
     /// Keys on which the linearizability search hit its limit.
     pub undecided: Vec<String>,
     /// The injected faults.
@@ -94,14 +98,37 @@ impl Report {
             detail: v.detail.clone(),
         });
         Self {
+            valid: verdict.is_ok() && run.failure.is_none(),
             run,
-            valid: verdict.is_ok(),
+            stale_read: StaleRead::find(history, verdict),
             summary: Summary::of(history, verdict),
             violations: violations.collect(),
             undecided: verdict.undecided.clone(),
             faults: fault_intervals::bands(faults),
             points: series::over_time(history),
             failures: failures(history),
+        }
+    }
+
+    /// Sets the metadata of a run that continued after its history was checked.
+    pub fn set_run(&mut self, run: Run) {
+        self.valid &= run.failure.is_none();
+        self.run = run;
+    }
+
+    /// The verdict, for the terminal and the page.
+    pub fn verdict(&self) -> String {
+        let (operations, keys) = self.summary.0.last().map_or((0, 0), |total| (total.operations, total.keys));
+        let checked = format!("{operations} operations on {keys} keys");
+        match (self.violations.len(), self.undecided.len(), &self.run.failure) {
+            (0, 0, None) => format!("PASSED: linearizable. No violation in {checked}."),
+            (0, 0, Some(failure)) => {
+                format!("FAILED: {checked} are linearizable, but another check failed: {failure}")
+            }
+            (0, undecided, _) => {
+                format!("UNDECIDED: the search reached its limit on {undecided} of {keys} keys.")
+            }
+            (violations, ..) => format!("FAILED: not linearizable. {violations} violations in {checked}."),
         }
     }
 

@@ -6,30 +6,34 @@ use quorate_svg::escape;
 
 use super::Report;
 use super::chart::{self, Axis};
+use super::fault_intervals::name_nodes;
 use super::summary::Row;
 
 /// The page template, with `{{name}}` placeholders.
 const PAGE: &str = include_str!("page.html");
 /// Most violations shown in full.
-const VIOLATIONS_MAX: usize = 50;
+const VIOLATIONS_MAX: usize = 10;
 
 /// The hint on how to minimise and visualise a violation.
-const TIMELINE_HINT: &str = "<p>To minimise the history and draw a timeline: <code>cargo run -p cluster-tests --bin quorate-check -- history.jsonl \
+const TIMELINE_HINT: &str = "<p>To minimise the history and draw a timeline: <code>cargo run -p quorate-checker --bin quorate-check -- history.jsonl \
     --minimal minimal.jsonl --html timeline.html</code></p>";
 
 /// Renders the report as HTML.
 pub(super) fn html(report: &Report) -> String {
     let axis = Axis::of(&report.points, &report.faults);
-    let (class, verdict) = verdict(report);
+    let class = if report.valid { "good" } else { "bad" };
     let faults = if report.faults.is_empty() {
         r#"<p class="dim">None.</p>"#.to_owned()
     } else {
-        chart::faults(&axis, &report.faults)
+        chart::faults(&axis, &report.faults, report.stale_read.as_ref())
     };
     let values = [
         ("title", escape(&title(report))),
         ("class", class.to_owned()),
-        ("verdict", verdict),
+        ("verdict", escape(&report.verdict())),
+        ("notes", notes(report)),
+        ("stale_read", stale_read(report)),
+        ("fault_table", fault_table(report)),
         ("replay", replay(report)),
         ("faults", faults),
         ("throughput", chart::throughput(&axis, &report.points, &report.faults)),
@@ -62,15 +66,37 @@ fn title(report: &Report) -> String {
     report.run.seed.map_or_else(|| format!("Quorate: {name}"), |seed| format!("Quorate: {name}, seed {seed}"))
 }
 
-fn verdict(report: &Report) -> (&'static str, String) {
-    let (violations, undecided) = (report.violations.len(), report.undecided.len());
-    let verdict = match (violations, undecided) {
-        (0, 0) => ("good", "Valid: no violation on any key".to_owned()),
-        (0, undecided) => ("bad", format!("Undecided on {undecided} keys")),
-        (violations, _) => ("bad", format!("INVALID: {violations} violations")),
-    };
-    let (operations, keys) = report.summary.0.last().map_or((0, 0), |total| (total.operations, total.keys));
-    (verdict.0, format!("{}; {operations} operations on {keys} keys", verdict.1))
+fn notes(report: &Report) -> String {
+    let mut out = String::new();
+    for note in &report.run.notes {
+        let _ = write!(out, "<li>{}</li>", escape(note));
+    }
+    out
+}
+
+fn stale_read(report: &Report) -> String {
+    let Some(stale) = &report.stale_read else { return String::new() };
+    format!("<h2>Stale read</h2><p>{}</p>{}", escape(&stale.explanation()), chart::stale_read(stale))
+}
+
+fn fault_table(report: &Report) -> String {
+    if report.faults.is_empty() {
+        return String::new();
+    }
+    let mut out = r#"<h2>Fault log</h2><table><tr><th>fault</th><th>from, s</th><th>to, s</th><th class="text">details</th></tr>"#.to_owned();
+    for band in &report.faults {
+        let mut details = vec![name_nodes(&band.nodes), band.what.clone(), band.result.clone()];
+        details.retain(|detail| !detail.is_empty());
+        let _ = write!(
+            out,
+            r#"<tr><td>{}</td><td>{:.1}</td><td>{:.1}</td><td class="text"><code>{}</code></td></tr>"#,
+            escape(&band.kind),
+            band.from_s,
+            band.end_s(),
+            escape(&details.join("; "))
+        );
+    }
+    out + "</table>"
 }
 
 fn replay(report: &Report) -> String {

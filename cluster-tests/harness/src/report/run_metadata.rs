@@ -26,6 +26,10 @@ pub struct Run {
     /// Whether no clock was manipulated and no group was leaderless for long, so that deadlines can also be
     /// checked against real time.
     pub steady: bool,
+    /// Sentences that the report shows below the verdict.
+    pub notes: Vec<String>,
+    /// The error with which the run ended. A run can fail although its history is valid.
+    pub failure: Option<String>,
     /// The environment and parameters: nodes, groups, clients, versions, …
     pub environment: BTreeMap<String, String>,
 }
@@ -42,7 +46,7 @@ impl Run {
         ];
         let all = machine.iter().chain(facts).filter(|(_, value)| !value.is_empty());
         let environment = all.map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-        Self { name: name.to_owned(), seed: Some(seed), replay, steady: false, environment }
+        Self { name: name.to_owned(), seed: Some(seed), replay, environment, ..Self::default() }
     }
 
     /// Checks a history of this run.

@@ -112,3 +112,41 @@ fn empty_run_has_a_report() {
     let report = write(dir.path()).unwrap();
     assert!(report.valid && report.points.is_empty());
 }
+
+#[test]
+fn fault_labels_do_not_overlap() {
+    let band = |from_s| Band {
+        kind: "kill".into(),
+        what: String::new(),
+        nodes: vec![1, 2, 3, 4, 5],
+        from_s,
+        to_s: None,
+        result: String::new(),
+    };
+    // The bands are far apart, but the second label extends to the left, into the first.
+    let bands = [band(85.0), band(100.0)];
+    let svg = chart::faults(&chart::Axis::of(&[], &bands), &bands, None);
+    let rows: Vec<_> = svg.split(r#"class="label""#).skip(1).map(|label| label.split('"').nth(3)).collect();
+    assert_ne!(rows[0], rows[1], "{svg}");
+}
+
+#[test]
+fn stale_read_is_shown_only_if_it_began_after_the_new_write() {
+    let read = |call_s| Operation {
+        input: Input::default(),
+        output: Some(Output::Read(Some(Seen { value: "<1>".into(), version: Some(101) }))),
+        ..op("key-1", call_s, Outcome::Ok, "")
+    };
+    let history =
+        [op("key-1", 1.0, Outcome::Ok, ""), op("key-1", 2.0, Outcome::Ok, ""), read(2.001), read(3.0)];
+    let verdict = quorate_checker::check(&history);
+    assert_eq!(StaleRead::find(&history, &verdict).unwrap().read, history[3]);
+    assert_eq!(StaleRead::find(&history[..3], &verdict), None);
+}
+
+#[test]
+fn valid_history_does_not_hide_another_failure() {
+    let mut report = Report::of(Run::default(), &[], &Verdict::default(), &[]);
+    report.set_run(Run { failure: Some("replicas differ".into()), ..Run::default() });
+    assert!(!report.valid && report.verdict().starts_with("FAILED"));
+}

@@ -34,9 +34,10 @@ pub(super) struct Actor {
 impl Actor {
     /// Creates client number `client`, starting as logical process `process`.
     pub(super) fn new(client: u64, process: u64, workload: &Workload, shared: &Arc<Shared>) -> Self {
+        let id = shared.first_client + client;
         Self {
-            caller: Caller::new(client, process, shared.protocol),
-            sampler: Sampler::new(client, workload),
+            caller: Caller::new(id, process, shared.protocol),
+            sampler: Sampler::new(id, workload),
             mix: workload.mix.clone(),
             scripts: workload.mix.kinds().map(|kind| script::of(kind, shared)).collect(),
             pinned: client < workload.pinned,

@@ -32,7 +32,7 @@ const ARRIVALS_SEED: u64 = 0xA11A_1A11;
 pub(super) async fn run(workload: Workload, shared: Arc<Shared>) -> anyhow::Result<Vec<Operation>> {
     let mut clients = JoinSet::new();
     for id in 0..workload.clients {
-        clients.spawn(Actor::new(id, id, &workload, &shared).run());
+        clients.spawn(Actor::new(id, shared.first_client + id, &workload, &shared).run());
     }
     if let Some(rate) = workload.rate {
         arrive(rate, &workload, &shared, &mut clients).await;

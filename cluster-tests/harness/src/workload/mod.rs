@@ -35,6 +35,9 @@ use self::shared_state::Shared;
 use crate::cluster::Cluster;
 use crate::wait;
 
+/// The number of client and process ids that are reserved for each of several concurrent workloads.
+const CLIENT_IDS: u64 = 10_000;
+
 /// The parameters of a workload.
 #[derive(Debug, Clone)]
 pub struct Workload {
@@ -88,7 +91,19 @@ pub struct RunningWorkload {
 impl Workload {
     /// Starts the clients against these nodes.
     pub fn start(self, endpoints: Vec<(u64, SocketAddr)>) -> RunningWorkload {
-        let shared = Arc::new(Shared::new(self.clients, self.protocol, endpoints));
+        let shared = Shared::new(self.clients, self.protocol, endpoints);
+        self.spawn(shared)
+    }
+
+    /// Starts clients whose history can be merged with that of `other`: they use its clock, and other ids and values.
+    pub fn start_beside(self, other: &RunningWorkload, endpoints: Vec<(u64, SocketAddr)>) -> RunningWorkload {
+        let first_client = other.shared.first_client + CLIENT_IDS;
+        let shared = Shared::new(first_client + self.clients, self.protocol, endpoints);
+        self.spawn(Shared { epoch: other.epoch(), first_client, ..shared })
+    }
+
+    fn spawn(self, shared: Shared) -> RunningWorkload {
+        let shared = Arc::new(shared);
         let (seed, first_key) = (self.seed, self.first_key);
         let mut clients = JoinSet::new();
         clients.spawn(clients::run(self, shared.clone()));

@@ -18,6 +18,8 @@ pub(super) type Node = (u64, SocketAddr);
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) epoch: Instant,
+    /// The id of the first client, and of its first logical process.
+    pub(super) first_client: u64,
     pub(super) stop: AtomicBool,
     pub(super) processes: AtomicU64,
     pub(super) acknowledged: AtomicU64,
@@ -35,6 +37,7 @@ impl Shared {
     pub(super) fn new(clients: u64, protocol: Protocol, endpoints: Vec<Node>) -> Self {
         Self {
             epoch: Instant::now(),
+            first_client: 0,
             stop: AtomicBool::new(false),
             processes: AtomicU64::new(clients),
             acknowledged: AtomicU64::new(0),
