@@ -40,6 +40,15 @@ fn adding_and_removing_a_group_causes_little_fragmentation() {
     }
 }
 
+/// The table in `docs/concepts/architecture.md`.
+#[test]
+fn a_new_group_moves_only_its_share() {
+    for (groups, slots) in [(1, 8192), (3, 4096), (4, 3276), (9, 1638)] {
+        let before = balanced_among(1..=groups);
+        assert_eq!(moved(&before, &before.balanced_among(&(1..=groups + 1).collect())), slots);
+    }
+}
+
 #[test]
 fn a_cluster_that_grows_group_by_group_stays_in_few_pieces() {
     let grown = |table: SlotTable, groups| table.balanced_among(&(1..=groups).collect());
