@@ -2,6 +2,7 @@
 //! and reports.
 
 mod commands;
+mod release_build;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -60,7 +61,11 @@ enum Arguments {
 fn main() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     let passed = match Arguments::parse() {
-        Arguments::Verify(verify) => until_interrupted(verify.prepare().run(&mut out))?,
+        Arguments::Verify(verify) => {
+            // The preparation may restart this program in a namespace without a network, which Cargo may need.
+            provide_server()?;
+            until_interrupted(verify.prepare().run(&mut out))?
+        }
         Arguments::Check { file } if file.extension().is_some_and(|end| end == "edn") => {
             let verdict = transactions::check(&edn::parse_transactions(&std::fs::read_to_string(file)?)?);
             write!(out, "{verdict}")?;
@@ -111,10 +116,18 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Builds the server, unless the user has named a binary.
+fn provide_server() -> anyhow::Result<()> {
+    if binary::quorate().is_err() {
+        binary::set_default(release_build::build()?);
+    }
+    Ok(())
+}
+
 /// Runs until completion, Ctrl-C or SIGTERM. In every case, processes are killed and disks unmounted.
 fn until_interrupted<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // Build the binary first. That may take minutes, which must not count against a round's timeout.
-    binary::quorate()?;
+    provide_server()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate())?;

@@ -36,7 +36,7 @@ use crate::http::request;
 use crate::netns::Network;
 use crate::process::Process;
 use crate::workload::Protocol;
-use crate::{binary, wait};
+use crate::wait;
 
 /// How long nodes may take to become ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -114,8 +114,6 @@ pub async fn with_cluster(
     let can_share_machine =
         !options.runs_alone && (options.storage, options.network) == (Storage::Plain, NetworkMode::Loopback);
     let permit = acquire_permits(if can_share_machine { 1 } else { CONCURRENT_TESTS_MAX }).await?;
-    // Not subject to the timeout, since the binary may have to be compiled first.
-    binary::quorate()?;
     let limit = options.timeout.unwrap_or(TEST_TIMEOUT);
     let mut cluster = Cluster::prepare(nodes, options, permit)?;
     let run = async {
