@@ -11,7 +11,7 @@ use crate::problem::bad_request;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Returns the request's idempotency key, scoped to the caller. An empty header counts as absent.
+/// Returns the request's idempotency key, scoped to the caller.
 pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Result<Option<IdempotencyKey>> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let name = value.as_bytes();
@@ -21,9 +21,8 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
             "Idempotency-Key is too long: the limit is {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
         )));
     }
-    Ok((!name.is_empty()).then(|| IdempotencyKey {
-        caller: caller.id(),
-        name: name.to_vec(),
-        arguments: None,
-    }))
+    if name.is_empty() {
+        return Err(bad_request("Idempotency-Key is empty; send a unique value, or omit the header"));
+    }
+    Ok(Some(IdempotencyKey { caller: caller.id(), name: name.to_vec(), arguments: None }))
 }

@@ -1,5 +1,8 @@
 //! Reading of request bodies, with size limits, timeouts and a content type check for JSON endpoints.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
@@ -10,7 +13,7 @@ use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Deserializer, MapAccess, Visitor};
 use tokio::time::{Instant, timeout_at};
 
 use crate::AppState;
@@ -101,6 +104,34 @@ pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
         .map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
 }
 
+/// The fields of a JSON object with arbitrary names. A repeated field is an error, whereas a map would keep the last one.
+#[derive(Debug)]
+pub(crate) struct UniqueFields<V>(pub(crate) BTreeMap<String, V>);
+
+impl<'de, V: Deserialize<'de>> Deserialize<'de> for UniqueFields<V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(BTreeMap::new()))
+    }
+}
+
+impl<'de, V: Deserialize<'de>> Visitor<'de> for UniqueFields<V> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = fields.next_entry::<String, V>()? {
+            if self.0.contains_key(&name) {
+                return Err(serde::de::Error::custom(format!("duplicate field `{name}`")));
+            }
+            self.0.insert(name, value);
+        }
+        Ok(self)
+    }
+}
+
 /// Rejects content types other than JSON. A missing type and the default type of `curl -d` count as JSON.
 fn expect_json(headers: &HeaderMap) -> Result<()> {
     let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
@@ -116,9 +147,15 @@ fn expect_json(headers: &HeaderMap) -> Result<()> {
     }
 }
 
-/// Returns serde's message, truncated because it may quote a long field name.
+/// Returns serde's message, shortened because it may quote a long field name or list many fields.
 fn truncated_message(error: &serde_json::Error) -> String {
-    error.to_string().chars().take(DETAIL_CHARS_MAX).collect()
+    let mut message = error.to_string();
+    if message.len() > DETAIL_CHARS_MAX
+        && let Some(list) = message.find(", expected one of")
+    {
+        message.replace_range(list.., "; /v1/openapi.json lists the fields");
+    }
+    message.chars().take(DETAIL_CHARS_MAX).collect()
 }
 
 fn too_large(bytes_max: usize) -> Error {

@@ -184,6 +184,9 @@ fn quorum(cluster: &ClusterView) -> Vec<Finding> {
     }
     check.or_passed(match fragile {
         0 => "every group tolerates the failure of one voter".to_owned(),
+        1 => {
+            "1 group has fewer than three voters by design, so it does not tolerate a node failure".to_owned()
+        }
         _ => format!(
             "{fragile} groups have fewer than three voters by design, so they do not tolerate a node failure"
         ),

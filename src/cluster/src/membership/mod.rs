@@ -571,6 +571,12 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
         return Ok(());
     }
     let group = view.summary.id;
+    if rest == 0 {
+        let detail = format!(
+            "node {node} is the last voter of group {group}; first add another with POST /v1/cluster/groups/{group}/voters"
+        );
+        return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group));
+    }
     let detail = format!(
         "without node {node}, group {group} would have {rest} voters, {healthy} of them healthy, \
             which is not a quorum"
@@ -580,7 +586,7 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
 
 fn would_lose_quorum(group: GroupId, problem: &str) -> Error {
     let detail = format!(
-        "{problem}; first start the voters that are down, or add a voter with POST /v1/cluster/groups/{group}/voters"
+        "{problem}; first start or remove the voters that are down, or add a voter with POST /v1/cluster/groups/{group}/voters"
     );
     Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group)
 }

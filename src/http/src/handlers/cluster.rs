@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::NodeId;
-use quorate_cluster::{SettingChanges, TinyMemory};
+use quorate_cluster::TinyMemory;
 use quorate_common::api_types::{Event, NodeSpec, NodeView};
 use quorate_node::errors::partly_applied;
 use serde::{Deserialize, Serialize};
@@ -125,7 +125,8 @@ pub(crate) async fn settings(State(app): State<AppState>, request: Request) -> A
 
 pub(crate) async fn change_settings(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri())?;
-    let changes: SettingChanges = request_body::read_object(&app, request, admin.deadline).await?;
+    let request_body::UniqueFields(changes) =
+        request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused)).await?;
     json(&changes)
 }

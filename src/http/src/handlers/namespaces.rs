@@ -35,7 +35,7 @@ pub(crate) struct NamespaceDeleted {
 struct ChangeRequest {
     db: Option<NamespaceId>,
     #[serde(flatten)]
-    settings: Map<String, Value>,
+    settings: request_body::UniqueFields<Value>,
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -70,6 +70,7 @@ async fn configure(
     let name = namespace_name(&request)?;
     let admin = AdminRequest::parse(request.uri())?;
     let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
+    let settings: Map<String, Value> = settings.0.into_iter().collect();
     if let Some(bytes @ ..MEMORY_QUOTA_MIN) = settings.get("memory_max_bytes").and_then(Value::as_u64) {
         let detail = format!(
             "memory_max_bytes is {bytes}, below the minimum of {MEMORY_QUOTA_MIN} (1 MiB); give the quota in \

@@ -100,7 +100,9 @@ impl Inputs {
 
 /// Returns whether ignoring a header could apply a write that the client meant to prevent.
 fn must_be_honoured(name: &str) -> bool {
-    name.starts_with("x-quorate-") || name.starts_with("if-") || matches!(name, "if" | "idempotency-key")
+    name.starts_with("x-quorate-")
+        || name.starts_with("if-")
+        || matches!(name, "if" | "idempotency-key" | "content-range")
 }
 
 fn list(names: &[&str]) -> String {

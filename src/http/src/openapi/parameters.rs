@@ -152,7 +152,7 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header(
     "Idempotency-Key",
     "Idempotency key. A retry with the same key within ten minutes is not executed again and gets the \
      original response",
-    || json!({ "type": "string" }),
+    || json!({ "type": "string", "minLength": 1 }),
 );
 pub(super) const FILL_TOKEN: Parameter = header(
     "X-Quorate-Fill",

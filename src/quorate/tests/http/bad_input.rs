@@ -163,6 +163,10 @@ async fn common_mistakes_are_explained() {
         ("PUT", PATH, r#"{"value":1,"if_version":3}"#, 400, "If-Match"),
         ("DELETE", PATH, r#"{"if_version":3}"#, 400, "If-Match"),
         ("PATCH", PATH, r#"{"op":"incr","ttl_ms":1}"#, 400, "requires init"),
+        ("PATCH", "/v1/namespaces/n", r#"{"keys_max":1,"keys_max":5}"#, 400, "duplicate field `keys_max`"),
+        ("PATCH", "/v1/cluster/config", r#"{"memory-max":"1GiB","memory-max":null}"#, 400, "duplicate field"),
+        ("PATCH", "/v1/namespaces/n", r#"{"bogus":null}"#, 400, "/v1/openapi.json lists the fields"),
+        ("DELETE", "/v1/cluster/groups/1/voters/1", "", 409, "the last voter"),
     ] {
         let response = client.send(method, path, &[], body).await;
         assert_eq!(response.status, status, "{response:?}");

@@ -17,6 +17,8 @@ const HEADERS: &[&[(&str, &str)]] = &[
     &[("X-Quorate-Route", "unknown")],
     &[("X-Quorate-Key", "?")],
     &[("X-Quorate-Unknown", "1")],
+    &[("Content-Range", "bytes 0-0/9")],
+    &[("Idempotency-Key", "")],
     &[("Idempotency-Key", "a"), ("Idempotency-Key", "b")],
 ];
 
