@@ -1,8 +1,11 @@
+# shellcheck shell=bash
 # Helpers for .ci/run and .ci/full. Source this from bash.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+PATH+=:/usr/sbin:/sbin
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
+# shellcheck disable=SC2034 # The scripts that source this file use it.
 readonly TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
 
 # Prints the CPU time of all child processes that have exited, in seconds.
@@ -27,45 +30,33 @@ step() {
     printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
 }
 
-# install_missing "PROGRAM PACKAGE…"…: installs the Debian packages of each program that is not on the PATH.
-# An absolute path in place of the program names a file that must exist. Does nothing on a system without apt-get.
-install_missing() {
-    local as_root=() missing=() row
+# require_packages "PROGRAM PACKAGE…"…: fails if a program is not on the PATH, and names its Debian packages. If CI or
+# INSTALL_PACKAGES is set, it installs them instead. "- PACKAGE…" stands for libraries, which only dpkg can find. On
+# other systems, the suite that needs a missing library fails.
+require_packages() {
+    local as_root=() missing=() words row package
     for row in "$@"; do
-        command -v "${row%% *}" >/dev/null || [[ $row == /* && -e ${row%% *} ]] || missing+=(${row#* })
+        read -ra words <<<"$row"
+        if [[ ${words[0]} != - ]]; then
+            command -v "${words[0]}" >/dev/null || missing+=("${words[@]:1}")
+        elif command -v dpkg-query >/dev/null; then
+            for package in "${words[@]:1}"; do
+                [[ $(dpkg-query --show --showformat "\${db:Status-Status}" "$package" 2>&1) == installed ]] || missing+=("$package")
+            done
+        fi
     done
-    ((${#missing[@]})) && command -v apt-get >/dev/null || return 0
+    ((${#missing[@]})) || return 0
+    if [[ -z ${CI:-}${INSTALL_PACKAGES:-} ]] || ! command -v apt-get >/dev/null; then
+        echo "These Debian packages, or their equivalents, are missing: ${missing[*]}" >&2
+        echo "Install them, or set INSTALL_PACKAGES=1 to let this script run apt-get." >&2
+        return 1
+    fi
     ((EUID == 0)) || as_root=(sudo)
     "${as_root[@]}" apt-get update -qq
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }
 
-# Runs a command with Debian's Python, Ruby and PHP first on the PATH. Only they can load the client libraries that
-# install_missing installs, and a version manager such as pyenv puts its own interpreter before them.
-with_debian_interpreters() {
-    local directory=$TARGET/debian-interpreters name
-    mkdir -p "$directory"
-    for name in python3 ruby php; do
-        if command -v apt-get >/dev/null && [[ -x /usr/bin/$name ]]; then
-            ln -sf "/usr/bin/$name" "$directory/$name"
-        fi
-    done
-    PATH=$directory:$PATH "$@"
-}
-
-# Runs a suite that needs third-party software. Status 77 means that the suite skipped itself and printed why.
-skippable() {
-    "$@" || (($? == 77))
-}
-
-# Runs a command with its temporary files in memory, if 4 GiB are free. The disk of a shared CI machine can stall
-# for longer than a request timeout. Tests of crashes and disk faults use simulated disks, so they lose nothing.
-in_memory() {
-    local free_kib
-    free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || true
-    if ((${free_kib:-0} > 4 << 20)); then
-        TMPDIR=/dev/shm "$@"
-    else
-        "$@"
-    fi
+# suite ARGUMENT…: runs Python suites, and shows the counts and measurements that they print.
+suite() {
+    cluster-tests/pytest --quiet --capture no "$@"
 }

@@ -1,10 +1,13 @@
 """The measurements of bench/contention. Arguments: LABEL PORT [table] [targets]."""
 
-import socket
 import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "cluster-tests"))
+from support.resp import Connection, is_error
 
 SECONDS = 2
 MOVE_JOB = "local job = redis.call('ZPOPMIN', KEYS[1]) return redis.call('LPUSH', KEYS[2], job[1])"
@@ -12,28 +15,8 @@ LIMIT_RATE = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('E
 READ_GROUP = "XREADGROUP GROUP g c COUNT 10 STREAMS s >".split()
 
 label, port, *parts = sys.argv[1:]
-server = socket.create_connection(("127.0.0.1", int(port))).makefile("rwb")
-
-
-def read_reply():
-    line = server.readline()
-    kind, rest = line[:1], line[1:-2]
-    if kind == b"*":
-        return [read_reply() for _ in range(int(rest))]
-    if kind == b"$":
-        return server.read(int(rest) + 2)[:-2] if int(rest) >= 0 else None
-    return RuntimeError(rest.decode()) if kind == b"-" else rest
-
-
-def pipeline(commands):
-    for command in commands:
-        server.write((f"*{len(command)}\r\n" + "".join(f"${len(str(arg))}\r\n{arg}\r\n" for arg in command)).encode())
-    server.flush()
-    return [read_reply() for _ in commands]
-
-
-def call(*command):
-    return pipeline([command])[0]
+server = Connection(int(port))
+call = server.call
 
 
 def report(name, result):
@@ -43,7 +26,9 @@ def report(name, result):
 @contextmanager
 def load(clients, *command):
     options = ["-p", port, "-c", str(clients), "-r", "1000", "-n", "1000000000", "-q"]
-    process = subprocess.Popen(["redis-benchmark", *options, *command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    process = subprocess.Popen(
+        ["redis-benchmark", *options, *command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
     try:
         time.sleep(0.3)
         yield
@@ -58,7 +43,7 @@ def repeat(name, *commands):
     """Cycles through the commands, one at a time."""
     start, times, errors = time.monotonic(), [], 0
     while (before := time.monotonic()) < start + SECONDS:
-        errors += isinstance(call(*commands[len(times) % len(commands)]), RuntimeError)
+        errors += is_error(server.pipeline_exact([commands[len(times) % len(commands)]])[0])
         times.append(time.monotonic() - before)
     report(name, f"{len(times) / sum(times):.1f} calls/s, slowest {max(times) * 1000:.0f} ms, {errors} errors")
 
@@ -95,9 +80,11 @@ def targets():
     with load(64, "EVAL", LIMIT_RATE, "1", "limit"):
         rate("rate limiter script, 64 clients", lambda: int(call("GET", "limit") or 0))
     start = time.monotonic()
-    replies = pipeline([["MULTI"], *(["EVAL", LIMIT_RATE, 1, f"limit:{key}"] for key in range(2000)), ["EXEC"]])
+    replies = server.pipeline_exact(
+        [["MULTI"], *(["EVAL", LIMIT_RATE, 1, f"limit:{key}"] for key in range(2000)), ["EXEC"]]
+    )
     elapsed = f"{(time.monotonic() - start) * 1000:.0f} ms"
-    report("2,000 scripts in one transaction", replies[-1] if isinstance(replies[-1], RuntimeError) else elapsed)
+    report("2,000 scripts in one transaction", replies[-1] if is_error(replies[-1]) else elapsed)
 
 
 for part in parts:

@@ -51,7 +51,9 @@ def chart(runs, ports, sizes):
         for size, x in x_of.items():
             text(x, TOP + PLOT_HEIGHT + 18, f"{size} nodes")
         for workload, colour in zip(WORKLOADS, COLOURS):
-            points = [(x, y_of(rates[port, workload, size])) for size, x in x_of.items() if (port, workload, size) in rates]
+            points = [
+                (x, y_of(rates[port, workload, size])) for size, x in x_of.items() if (port, workload, size) in rates
+            ]
             line = " ".join(f"{x:.0f},{y:.0f}" for x, y in points)
             parts.append(f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2"/>')
             parts.extend(f'<circle cx="{x:.0f}" cy="{y:.0f}" r="3" fill="{colour}"/>' for x, y in points)
@@ -68,7 +70,9 @@ def main():
     print(f"| Port | Nodes | {' | '.join(WORKLOADS.values())} |\n|---|--:|{'--:|' * len(WORKLOADS)}")
     for port in ports:
         for size in sizes:
-            print(f"| {port.capitalize()} | {size} | {' | '.join(cell(runs[port, workload, size]) for workload in WORKLOADS)} |")
+            print(
+                f"| {port.capitalize()} | {size} | {' | '.join(cell(runs[port, workload, size]) for workload in WORKLOADS)} |"
+            )
     target.write_text(chart(runs, ports, sizes))
 
 

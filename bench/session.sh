@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Starts servers for benchmark scripts, on loopback with dedicated ports and a real disk, and stops them when the script exits for
 # any reason. Source it from bash in the repository root.
 #
@@ -43,7 +44,7 @@ start() {
 await() {
     local name=$1 tries
     shift
-    for tries in $(seq 600); do
+    for ((tries = 0; tries < 600; tries++)); do
         if "$@" >/dev/null 2>&1; then return 0; fi
         sleep 0.1
     done

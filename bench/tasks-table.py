@@ -22,7 +22,11 @@ TASKS = [
     ("Read index rounds", 1, r"quorate_group::read::"),
     ("Raft core", 1, r"openraft::core::raft_core::|openraft::engine::"),
     ("State machine", 1, r"openraft::core::sm::|raft_store::state_machine::"),
-    ("Replication and heartbeats", FOLLOWERS, r"openraft::replication::|openraft::core::heartbeat::|quorate_group::replication::"),
+    (
+        "Replication and heartbeats",
+        FOLLOWERS,
+        r"openraft::replication::|openraft::core::heartbeat::|quorate_group::replication::",
+    ),
     ("Peer links", FOLLOWERS, r"quorate_net::transport::(link|inbound|connection|frame)::"),
     (WAL, 1, None),
     (SCHEDULER, None, None),
@@ -76,7 +80,9 @@ def main():
     for workload, (leader, _) in zip(WORKLOADS, results):
         micros, name = max((leader[name] / count, name) for name, count, _ in TASKS if count)
         ceiling = float(f"{1e6 / micros:.2g}")
-        print(f"- `{workload}`: the busiest single task ({name}) takes {micros:.2f} µs, a ceiling of {ceiling:,.0f} requests per second.")
+        print(
+            f"- `{workload}`: the busiest single task ({name}) takes {micros:.2f} µs, a ceiling of {ceiling:,.0f} requests per second."
+        )
 
 
 if __name__ == "__main__":

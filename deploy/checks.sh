@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Helpers for deploy/release-check and deploy/image-check, which run a node in a scratch root file system, as a
 # container engine would. Source this from bash. It restarts the script in a network namespace, where all ports are free.
 
@@ -27,6 +28,7 @@ if [[ ${1:-} == --any-build ]]; then
     any_build=1
     shift
 fi
+# shellcheck disable=SC2034 # The scripts that source this file use it.
 deploy="$(realpath "$(dirname "${BASH_SOURCE[0]}")")"
 work="$(mktemp -d)"
 root=$work/root

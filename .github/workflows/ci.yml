@@ -24,4 +24,5 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # GitHub sets CI, which lets the script install the system packages that it needs.
       - run: .ci/run

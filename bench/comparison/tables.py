@@ -1,8 +1,8 @@
 """Summarizes records as Markdown."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import median
-from typing import Callable
 
 from .failover import FAULTS, WRITES_PER_SECOND
 from .workloads import LATENCY, THROUGHPUT, WORKLOADS

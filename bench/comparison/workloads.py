@@ -2,9 +2,9 @@
 
 import csv
 import json
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Callable
 
 from . import Failure
 

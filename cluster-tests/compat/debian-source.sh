@@ -15,7 +15,7 @@ mkdir -p lists/partial cache/archives/partial
 printf 'deb-src [signed-by=%s] http://deb.debian.org/debian %s main\n' "$keyring" "$release" >sources.list
 # Use private package lists: the system's may lack source entries, and must not be modified.
 options=(-qq -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=/dev/null
-    -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work/cache")
+    -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work/cache" -o Acquire::Retries=3)
 apt-get "${options[@]}" update
 if [[ ${4:-} == --upstream ]]; then
     apt-get "${options[@]}" source --tar-only "$package"

@@ -18,9 +18,21 @@ import time
 # Timeout and polling interval for waits, in seconds.
 TIMEOUT_SECONDS = 30
 POLL_SECONDS = 0.05
-FLAGS = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--mute-audio",
-         "--disable-background-networking", "--disable-component-update", "--disable-extensions", "--disable-sync",
-         "--force-color-profile=srgb", "--remote-debugging-pipe", "about:blank"]
+FLAGS = [
+    "--headless=new",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--no-first-run",
+    "--mute-audio",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-extensions",
+    "--disable-sync",
+    "--force-color-profile=srgb",
+    "--remote-debugging-pipe",
+    "about:blank",
+]
 KEYS = {"Enter": (13, "\r"), "Escape": (27, ""), "Tab": (9, ""), " ": (32, " "), "ArrowDown": (40, "")}
 
 
@@ -39,9 +51,13 @@ class Browser:
             os.dup2(high_down, 3)
             os.dup2(high_up, 4)
 
-        self.process = subprocess.Popen([binary, *FLAGS[:-1], f"--user-data-dir={self.profile.name}", FLAGS[-1]],
-                                        preexec_fn=remap_fds, close_fds=False, stdout=subprocess.DEVNULL,
-                                        stderr=subprocess.DEVNULL)
+        self.process = subprocess.Popen(
+            [binary, *FLAGS[:-1], f"--user-data-dir={self.profile.name}", FLAGS[-1]],
+            preexec_fn=remap_fds,
+            close_fds=False,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         os.close(down)
         os.close(up)
         self.last, self.buffer, self.responses, self.pages = 0, b"", {}, {}
@@ -61,7 +77,7 @@ class Browser:
         message = {"id": request_id, "method": method, "params": params, **({"sessionId": session} if session else {})}
         text = json.dumps(message).encode() + b"\0"
         while text:
-            text = text[os.write(self.to, text):]
+            text = text[os.write(self.to, text) :]
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while request_id not in self.responses:
             self.read(deadline - time.monotonic())
@@ -109,7 +125,11 @@ class Page:
             self.faults.append(params["exceptionDetails"].get("exception", {}).get("description", "exception"))
         elif method == "Runtime.consoleAPICalled" and params["type"] in ("error", "assert", "warning"):
             self.faults.append(f"console: {[part.get('value') for part in params['args']]}")
-        elif method == "Log.entryAdded" and params["entry"]["source"] != "network" and params["entry"]["level"] == "error":
+        elif (
+            method == "Log.entryAdded"
+            and params["entry"]["source"] != "network"
+            and params["entry"]["level"] == "error"
+        ):
             self.faults.append(f"{params['entry']['source']}: {params['entry']['text']}")
         elif method == "Audits.issueAdded" and params["issue"]["code"] == "ContentSecurityPolicyIssue":
             self.faults.append(f"policy: {params['issue']['details']}")
@@ -126,8 +146,9 @@ class Page:
     def run(self, expression, world=None):
         """The value of an expression; promises are awaited."""
         where = {"contextId": world} if world else {}
-        response = self.request("Runtime.evaluate", expression=expression, awaitPromise=True, returnByValue=True,
-                          userGesture=True, **where)
+        response = self.request(
+            "Runtime.evaluate", expression=expression, awaitPromise=True, returnByValue=True, userGesture=True, **where
+        )
         if "exceptionDetails" in response:
             raise RuntimeError(f"{expression}: {response['exceptionDetails']['exception'].get('description')}")
         return response["result"].get("value")
@@ -150,8 +171,12 @@ class Page:
     def press(self, key, shift=False):
         """Presses and releases a key, as a person does."""
         code, text = KEYS[key]
-        common = {"key": key, "code": "Space" if key == " " else key, "windowsVirtualKeyCode": code,
-                  "modifiers": 8 if shift else 0}
+        common = {
+            "key": key,
+            "code": "Space" if key == " " else key,
+            "windowsVirtualKeyCode": code,
+            "modifiers": 8 if shift else 0,
+        }
         self.request("Input.dispatchKeyEvent", type="keyDown", **common, **({"text": text} if text else {}))
         self.request("Input.dispatchKeyEvent", type="keyUp", **common)
 
@@ -165,7 +190,9 @@ class Page:
         self.request("Emulation.setEmulatedMedia", features=emulated)
 
     def size(self, width, height, scale=1):
-        self.request("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale, mobile=False)
+        self.request(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale, mobile=False
+        )
 
     def screenshot(self, full=False):
         """The page as PNG, in base64."""

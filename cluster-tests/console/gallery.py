@@ -8,7 +8,7 @@ import html
 import tempfile
 import time
 
-from nodes import until
+from support.processes import wait_until
 
 # Name: width, height of the window, height on the contact sheet, and columns of the sheet.
 SCREENS = {"desktop": (1280, 800, 800, 3), "phone": (390, 844, 1300, 6)}
@@ -17,7 +17,13 @@ SHEET_WIDTH = 2400
 TRAFFIC_SECONDS = 25
 # What to press in a view, and the text that shows that it has loaded.
 BUTTONS = {"hot-keys": "Find big keys"}
-LOADED = {"hot-keys": "report:2026", "slow-log": " ms", "tokens": "checkout", "backups": "Scheduled to", "namespaces": "sessions"}
+LOADED = {
+    "hot-keys": "report:2026",
+    "slow-log": " ms",
+    "tokens": "checkout",
+    "backups": "Scheduled to",
+    "namespaces": "sessions",
+}
 
 
 def populate(node, backups):
@@ -25,8 +31,10 @@ def populate(node, backups):
         assert node.request("POST", "/v1/redis", [str(argument) for argument in command])[0] == 200, command[:2]
 
     node.request("PUT", "/v1/namespaces/sessions", {"default_ttl_ms": 1_800_000, "keys_max": 100_000})
-    users = [{"op": "set", "key": f"user:{number}", "value": {"name": "Ann", "visits": number}, "ttl_ms": 3_600_000}
-             for number in range(400)]
+    users = [
+        {"op": "set", "key": f"user:{number}", "value": {"name": "Ann", "visits": number}, "ttl_ms": 3_600_000}
+        for number in range(400)
+    ]
     node.request("POST", "/v1/batch", {"operations": users})
     redis("HSET", "report:2026", *(part for number in range(3000) for part in (f"day:{number}", number)))
     redis("RPUSH", "jobs:mail", *range(200))
@@ -34,15 +42,23 @@ def populate(node, backups):
     redis("ZADD", "scores:weekly", 12, "ann", 9, "bob")
     redis("XADD", "orders:log", "*", "item", "book")
     redis("EVAL", "for i = 1, 1000000 do end return 1", 1, "report:2026")
-    node.request("POST", "/v1/tokens", {"name": "checkout", "allow": ["~user:* +@all -@admin db=default", "(%R~* +@read db=sessions)"],
-                                        "expires_in_ms": 86_400_000, "operations_per_second": 5000})
+    node.request(
+        "POST",
+        "/v1/tokens",
+        {
+            "name": "checkout",
+            "allow": ["~user:* +@all -@admin db=default", "(%R~* +@read db=sessions)"],
+            "expires_in_ms": 86_400_000,
+            "operations_per_second": 5000,
+        },
+    )
     node.request("POST", "/v1/tokens", {"name": "prometheus", "allow": ["metrics"]})
     node.request("PUT", "/v1/backup/schedule", {"location": backups, "every_ms": 3_600_000, "keep_ms": 604_800_000})
     node.request("POST", "/v1/cluster/slots", {"first": 0, "last": 99, "to": 2})
     ends_at = time.monotonic() + TRAFFIC_SECONDS
     while time.monotonic() < ends_at:
         for number in range(1, 12):
-            node.request("GET", f"/v1/kv/default/user:{420 // number ** 2}")
+            node.request("GET", f"/v1/kv/default/user:{420 // number**2}")
         redis("INCR", "visits:today")
         time.sleep(0.1)
 
@@ -79,9 +95,11 @@ def capture(page, user, directory, condition):
 def save_sheet(browser, directory, name, paths):
     width, _, height, columns = SCREENS[name[1]]
     images = "".join(f'<div>{path.stem}<img src="{html.escape(path.as_uri())}"></div>' for path in paths)
-    style = (f"body {{ display: grid; grid-template-columns: repeat({columns}, 1fr); gap: 8px; background: #888; font: 16px sans-serif }}"
-             f"img {{ display: block; width: 100%; aspect-ratio: {width} / {height}; object-fit: contain; object-position: top;"
-             f" object-view-box: xywh(0 0 100% min(100%, {height}px)) }}")
+    style = (
+        f"body {{ display: grid; grid-template-columns: repeat({columns}, 1fr); gap: 8px; background: #888; font: 16px sans-serif }}"
+        f"img {{ display: block; width: 100%; aspect-ratio: {width} / {height}; object-fit: contain; object-position: top;"
+        f" object-view-box: xywh(0 0 100% min(100%, {height}px)) }}"
+    )
     with tempfile.NamedTemporaryFile("w", suffix=".html") as source:
         source.write(f"<!doctype html><style>{style}</style>{images}")
         source.flush()
@@ -91,21 +109,24 @@ def save_sheet(browser, directory, name, paths):
         page.request("Page.close")
 
 
-def save(fixture, directory):
+def save(console, directory):
     directory.mkdir(parents=True, exist_ok=True)
-    first, _, last = fixture.nodes
+    first, _, last = console.nodes
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as backups:
         populate(first, backups)
-        page, user = fixture.open()
+        page, user = console.open()
         user.wait_for_text("3/3")
         page.wait("document.querySelector('.chart .line').getAttribute('d')", "the charts")
         sheets = capture(page, user, directory, "healthy")
         last.kill()
         user.wait_for_text("◆ degraded")
-        until(lambda: first.request("GET", "/v1/cluster")[1].get("health", {}).get("slots_served") == 16384)
+        wait_until(
+            "all slots are served",
+            lambda: first.request("GET", "/v1/cluster")[1].get("health", {}).get("slots_served") == 16384,
+        )
         user.wait_for_no_text("no leader")
         sheets |= capture(page, user, directory, "node-down")
-    fixture.assert_no_page_errors()
-    page.request("Page.close")
+    console.assert_no_page_errors()
+    console.close_pages()
     for name, paths in sheets.items():
-        save_sheet(fixture.browser, directory, name, paths)
+        save_sheet(console.browser, directory, name, paths)

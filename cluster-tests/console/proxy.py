@@ -13,8 +13,10 @@ import threading
 
 SOURCE = pathlib.Path(__file__).resolve().parents[2] / "src/http/console"
 TYPES = {".html": "text/html; charset=utf-8", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
-UNAUTHENTICATED = (b'{"type":"/problems/unauthenticated","title":"A token is needed","status":401,'
-                   b'"detail":"send Authorization: Bearer","outcome":"not_applied"}')
+UNAUTHENTICATED = (
+    b'{"type":"/problems/unauthenticated","title":"A token is needed","status":401,'
+    b'"detail":"send Authorization: Bearer","outcome":"not_applied"}'
+)
 HOP_BY_HOP = {"connection", "transfer-encoding", "keep-alive", "host"}
 
 
@@ -45,10 +47,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
         path = pathlib.Path(self.server.files) / name
         if not path.is_file():
             return self.respond(404, [], b"")
-        policy = ("default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
-                  "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-                  "require-trusted-types-for 'script'; trusted-types 'none'")
-        headers = [("Content-Type", TYPES[path.suffix]), ("Content-Security-Policy", policy), ("Cache-Control", "no-store")]
+        policy = (
+            "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+            "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+            "require-trusted-types-for 'script'; trusted-types 'none'"
+        )
+        headers = [
+            ("Content-Type", TYPES[path.suffix]),
+            ("Content-Security-Policy", policy),
+            ("Cache-Control", "no-store"),
+        ]
         return self.respond(200, headers, path.read_bytes())
 
     def respond(self, status, headers, body):

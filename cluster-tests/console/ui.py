@@ -49,7 +49,9 @@ class User:
         """Chooses from a list."""
         found = f"{LABELLED}({json.dumps(label)})"
         self.page.wait(f"Boolean({found})", f"a list {label!r}")
-        self.page.run(f"(node => {{ node.value = {json.dumps(value)}; node.dispatchEvent(new Event('change')); }})({found})")
+        self.page.run(
+            f"(node => {{ node.value = {json.dumps(value)}; node.dispatchEvent(new Event('change')); }})({found})"
+        )
 
     def read_value(self, label):
         """Returns the value of an input."""
@@ -84,8 +86,10 @@ class User:
 
     def focus(self):
         """The name of what has the focus."""
-        return self.page.run("(node => node.getAttribute('aria-label') || (node.labels && node.labels[0] || node).textContent)"
-                             "(document.activeElement).trim()")
+        return self.page.run(
+            "(node => node.getAttribute('aria-label') || (node.labels && node.labels[0] || node).textContent)"
+            "(document.activeElement).trim()"
+        )
 
     def tab_to(self, text, max_presses=60):
         """Presses Tab until the named element has the focus."""

@@ -1,4 +1,5 @@
 """Parses Markdown pages: their examples, expected output and links. README.md in this directory describes the syntax."""
+
 import re
 from dataclasses import dataclass, field
 from urllib.parse import unquote

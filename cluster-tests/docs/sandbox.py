@@ -1,4 +1,5 @@
-"""Executes one page and prints the result as JSON. `run` starts this as process 1 of new namespaces."""
+"""Executes one page and prints the result as JSON. test_docs.py starts this as process 1 of new namespaces."""
+
 import json
 import os
 import re
@@ -36,8 +37,14 @@ def prepare(directory, binary):
     subprocess.run(["ip", "-batch", "-"], input=network, text=True, check=True)
     subprocess.run(["mount", "--bind", directory / "hosts", "/etc/hosts"], check=True)
     os.chdir(home)
-    return {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": str(home), "TMPDIR": str(directory), "LANG": "C.UTF-8",
-            "PYTHONUNBUFFERED": "1", "REPOSITORY": str(Path(__file__).resolve().parents[2])}
+    return {
+        "PATH": f"{programs}:{os.environ['PATH']}",
+        "HOME": str(home),
+        "TMPDIR": str(directory),
+        "LANG": "C.UTF-8",
+        "PYTHONUNBUFFERED": "1",
+        "REPOSITORY": str(Path(__file__).resolve().parents[2]),
+    }
 
 
 def read(path):
@@ -62,7 +69,12 @@ class Page:
         self.directory, self.started, self.background = directory, 0, []
         self.result = {"examples": 0, "skipped": [], "failures": []}
         self.shell = subprocess.Popen(
-            ["bash"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=environment, text=True
+            ["bash"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            env=environment,
+            text=True,
         )
 
     def start(self, line, command, options, background=False):
@@ -130,8 +142,10 @@ class Page:
             self.check(step.line, f"PATH={installed}/python/bin:$PATH; ln -s {installed}/node/node_modules", "", {})
         elif step.kind == "check background":
             self.check_background()
-        elif "skip" in options or missing:
-            self.result["skipped"].append((step.line, options.get("skip") or "needs " + " ".join(missing)))
+        elif "skip" in options:
+            self.result["skipped"].append((step.line, options["skip"]))
+        elif missing:
+            self.result["failures"].append((step.line, f"this example needs {', '.join(missing)} on the PATH"))
         elif step.kind == "console" and "file" not in options:
             self.result["examples"] += 1
             self.console(step)
@@ -142,7 +156,9 @@ class Page:
                 self.result["examples"] += 1
                 self.check(step.line, f"{pages.INTERPRETERS[step.kind]} {name}", None, options, "fails" in options)
         elif step.kind in pages.INTERPRETERS or options:
-            raise Failure(step.line, f"this {step.kind} block is not executed: mark it `run`, `file NAME` or `skip REASON`")
+            raise Failure(
+                step.line, f"this {step.kind} block is not executed: mark it `run`, `file NAME` or `skip REASON`"
+            )
 
 
 def main():
@@ -150,9 +166,6 @@ def main():
     page = Page(directory, prepare(directory, binary))
     try:
         for step in pages.steps(path.read_text()):
-            if step.kind == "packages" and "QUORATE_PACKAGES" not in os.environ:
-                page.result["skipped"].append((step.line, "the rest of the page needs the client packages"))
-                break
             page.step(step)
         page.check_background()
     except Failure as failure:

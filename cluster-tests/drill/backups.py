@@ -1,6 +1,6 @@
 """A drill for scheduled backups that fail."""
 
-from drills import Fault, drill
+from drill.drills import Fault, drill
 
 
 @drill("QuorateBackupFailing", "QuorateBackupLate")

@@ -3,10 +3,10 @@
 import os
 import subprocess
 
-from clients import Client, Load, encode
-from drills import Fault, drill
-from nodes import SMALL_DISK
-from polling import until
+from drill.clients import Load, connect
+from drill.drills import Fault, drill
+from drill.nodes import SMALL_DISK
+from support.processes import wait_until
 
 VALUE_BYTES, AT_A_TIME = 64 << 10, 20
 # The fraction of memory to fill: above the alert threshold, but below where writes are rejected.
@@ -26,12 +26,19 @@ def disk_filled(cluster, prometheus):
     subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - LEFT_FREE), ballast], check=True)
 
     def writes(iteration):
-        return [encode("SET", f"log:{iteration % 100}", os.urandom(VALUE_BYTES))] if iteration * VALUE_BYTES < WRITTEN_BYTES else []
+        return (
+            [("SET", f"log:{iteration % 100}", os.urandom(VALUE_BYTES))]
+            if iteration * VALUE_BYTES < WRITTEN_BYTES
+            else []
+        )
+
     try:
         with Load(cluster, writes, clients=1, pause=0.05):
-            where = {"instance": node.instance}
-            yield Fault("a file that leaves 6 MiB on one node's disk", {"QuorateSnapshotTooOld": where, "QuorateDiskLow": where})
-        until("its log says why", lambda: "no snapshot taken" in node.read_log())
+            where = {"instance": node.endpoint}
+            yield Fault(
+                "a file that leaves 6 MiB on one node's disk", {"QuorateSnapshotTooOld": where, "QuorateDiskLow": where}
+            )
+        wait_until("its log says why", lambda: "no snapshot taken" in node.output())
         cluster.wait_for_output([f"node {SMALL_DISK} refuses writes"], "doctor")
     finally:
         ballast.unlink()
@@ -44,18 +51,19 @@ def disk_filled(cluster, prometheus):
 @drill("QuorateMemoryHigh")
 def memory_filled(cluster, prometheus):
     """Keys that never expire."""
-    client = Client(cluster, 1)
+    client = connect(cluster, 1)
     keys = []
 
     def fill_more():
         more = [f"fill:{len(keys) + item}" for item in range(AT_A_TIME)]
-        client.send([encode("SET", key, os.urandom(VALUE_BYTES)) for key in more])
+        client.pipeline_exact([("SET", key, os.urandom(VALUE_BYTES)) for key in more])
         keys.extend(more)
         used = prometheus.query("min(quorate_memory_bytes / quorate_memory_max_bytes)")
         return used and used[0][1] > FILLED
-    until("the memory is filled", fill_more)
+
+    wait_until("the memory is filled", fill_more, interval=0.1)
     yield Fault("large values without a time to live")
     cluster.wait_for_output(["node 1 uses", "quorate config set memory-max"], "doctor")
-    client.send([encode("PEXPIRE", key, 1) for key in keys])
+    client.pipeline_exact([("PEXPIRE", key, 1) for key in keys])
     client.close()
     yield {"QuorateMemoryHigh": "`doctor` shows memory usage per node; keys given a time to live"}

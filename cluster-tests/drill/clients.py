@@ -1,48 +1,20 @@
 """RESP clients over TLS that generate load during a drill."""
 
 import itertools
-import socket
 import threading
 import time
 
-from nodes import NODES
+from drill.nodes import NODES
+from support.resp import Connection, ReplyError
 
-TIMEOUT = 30
 # Delay before reconnecting to a failed node, in seconds.
 RETRY = 0.2
-END = b"+PONG\r\n"
 
 
-def encode(*args):
-    """Encodes a command as RESP."""
-    args = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
-    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args)
-
-
-class Client:
-    """One connection."""
-
-    def __init__(self, cluster, node):
-        tcp = socket.create_connection(("127.0.0.1", cluster.node(node).resp), timeout=TIMEOUT)
-        self.stream = cluster.tls_context.wrap_socket(tcp, server_hostname="localhost")
-        token = cluster.tokens["app"].read_text().strip()
-        if not self.send([encode("AUTH", "app", token)]).startswith(b"+OK"):
-            raise OSError("authentication failed")
-
-    def send(self, commands):
-        """Sends the commands as one pipeline and returns the raw replies."""
-        self.stream.sendall(b"".join(commands) + encode("PING"))
-        replies = bytearray()
-        while not replies.endswith(END):
-            chunk = self.stream.recv(1 << 18)
-            if not chunk:
-                raise OSError("the node ended the connection")
-            replies += chunk
-        return bytes(replies.removesuffix(END))
-
-    def close(self):
-        """Closes the connection."""
-        self.stream.close()
+def connect(cluster, node):
+    connection = Connection(cluster.node(node).resp, tls=cluster.tls)
+    connection.call("AUTH", "app", cluster.tokens["app"].read_text().strip())
+    return connection
 
 
 class Load:
@@ -60,9 +32,9 @@ class Load:
             if self.stopped.is_set():
                 break
             try:
-                client = client or Client(self.cluster, node)
-                client.send(self.batch(iteration))
-            except OSError:
+                client = client or connect(self.cluster, node)
+                client.pipeline_exact(self.batch(iteration))
+            except (OSError, ReplyError):
                 client = None
                 time.sleep(RETRY)
             self.stopped.wait(self.pause)

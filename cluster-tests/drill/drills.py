@@ -7,9 +7,8 @@ is resumed, follows the runbook, and yields the remedy that it applied for each 
 import dataclasses
 import time
 
-from polling import Failure, until
+from support.processes import wait_until
 
-DRILLS = []
 # Timeout for an alert in seconds, before scaling, and an unscaled allowance for the nodes.
 ALERT_MAX, SLACK = 2400, 60
 
@@ -42,28 +41,27 @@ class Row:
 
 
 def drill(*alerts):
-    """A decorator that registers a drill for these alerts."""
-    def register(function):
-        DRILLS.append(Drill(alerts, function))
-        return function
-    return register
+    """A decorator that makes a function the drill of these alerts."""
+    return lambda function: Drill(alerts, function)
 
 
-def perform(item, alerts, cluster, prometheus, scale):
-    """Runs a drill and yields a row for each of `alerts`."""
+def perform(item, cluster, prometheus, scale):
+    """Runs a drill and yields a row for each of its alerts."""
+    alerts = item.alerts
     timeout_s = ALERT_MAX / scale + SLACK
     for alert in alerts:
-        until(f"{alert} is quiet before its drill", lambda: prometheus.quiet(alert), timeout_s)
+        wait_until(f"{alert} is quiet before its drill", lambda: prometheus.quiet(alert), timeout_s)
     steps = item.function(cluster, prometheus)
     try:
         started = time.monotonic()
         fault = next(steps)
-        fired = _times(started, alerts, timeout_s, "fires",
-                       lambda alert: prometheus.firing(alert, **fault.labels.get(alert, {})))
+        fired = _times(
+            started, alerts, timeout_s, "fires", lambda alert: prometheus.firing(alert, **fault.labels.get(alert, {}))
+        )
         remedies = next(steps)
         cleared = _times(time.monotonic(), alerts, timeout_s, "clears", lambda alert: not prometheus.firing(alert))
         if next(steps, None) is not None:
-            raise Failure("the drill yielded more than twice")
+            raise AssertionError("the drill yielded more than twice")
     finally:
         steps.close()
     for alert in alerts:
@@ -81,8 +79,8 @@ def _times(started, alerts, timeout_s, what, predicate):
         return len(times) == len(alerts)
 
     try:
-        until("", poll, timeout_s)
-    except Failure:
+        wait_until("", poll, timeout_s)
+    except AssertionError:
         missing = ", ".join(alert for alert in alerts if alert not in times)
-        raise Failure(f"timed out after {timeout_s:.0f} s waiting until the alert {what}: {missing}") from None
+        raise AssertionError(f"timed out after {timeout_s:.0f} s waiting until the alert {what}: {missing}") from None
     return times

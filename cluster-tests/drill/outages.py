@@ -6,8 +6,8 @@ import subprocess
 import threading
 import time
 
-from drills import Fault, drill
-from polling import Failure, until
+from drill.drills import Fault, drill
+from support.processes import wait_until
 
 # Slightly longer than nodes accept cached tokens without a quorum (`TOKENS_UNCONFIRMED_MAX`), in seconds.
 TOKENS_TRUSTED = 65
@@ -24,11 +24,15 @@ def one_node_down(cluster, prometheus):
     """One of three is killed and started again."""
     lost = cluster.node(2)
     lost.kill()
-    yield Fault("`kill -9` of a node", {
-        "QuorateNodeDown": {"instance": lost.instance}, "QuorateReplicationSlow": {"peer": str(lost.number)}})
-    cluster.wait_for_output([f"{lost.number}     {lost.instance}  -     down"], "status")
-    cluster.wait_for_output([f"node {lost.number} ({lost.instance}) does not respond"], "doctor")
-    cluster.wait_for_output(["2 of 3 voters caught up; one more failure stops writes", f"start or replace node {lost.number}"], "doctor")
+    yield Fault(
+        "`kill -9` of a node",
+        {"QuorateNodeDown": {"instance": lost.endpoint}, "QuorateReplicationSlow": {"peer": str(lost.id)}},
+    )
+    cluster.wait_for_output([f"{lost.id}     {lost.endpoint}  -     down"], "status")
+    cluster.wait_for_output([f"node {lost.id} ({lost.endpoint}) does not respond"], "doctor")
+    cluster.wait_for_output(
+        ["2 of 3 voters caught up; one more failure stops writes", f"start or replace node {lost.id}"], "doctor"
+    )
     lost.start()
     cluster.await_ready()
     yield {
@@ -37,7 +41,7 @@ def one_node_down(cluster, prometheus):
         "QuorateGroupDegraded": "the same",
         "QuorateReplicationSlow": "the `peer` of the alert is down; started",
     }
-    until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)
+    wait_until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)
 
 
 @drill("QuorateGroupWithoutLeader")
@@ -46,16 +50,16 @@ def two_nodes_down(cluster, prometheus):
     survivor, *lost = cluster.nodes
     for node in lost:
         node.kill()
-    started, lines_before = time.monotonic(), survivor.read_log().count("\n")
+    started, lines_before = time.monotonic(), survivor.output().count("\n")
     yield Fault("`kill -9` of two nodes")
     cluster.wait_for_output(["1      -"], "group", "show", 1, token=cluster.root_token)
-    cluster.wait_for_output([f"{node.instance}  -     down" for node in lost], "status", token=cluster.root_token)
+    cluster.wait_for_output([f"{node.endpoint}  -     down" for node in lost], "status", token=cluster.root_token)
     time.sleep(max(0.0, started + TOKENS_TRUSTED - time.monotonic()))
     if not prometheus.firing("QuorateGroupWithoutLeader"):
-        raise Failure("the alert stopped firing although no group has a leader")
-    lines = (survivor.read_log().count("\n") - lines_before) / (time.monotonic() - started)
+        raise AssertionError("the alert stopped firing although no group has a leader")
+    lines = (survivor.output().count("\n") - lines_before) / (time.monotonic() - started)
     if lines > LOGGED_MAX:
-        raise Failure(f"the surviving node logs {lines:.0f} lines a second")
+        raise AssertionError(f"the surviving node logs {lines:.0f} lines a second")
     for node in lost:
         node.start()
     cluster.await_ready()
@@ -65,15 +69,17 @@ def two_nodes_down(cluster, prometheus):
 @drill("QuorateLeaderFlapping")
 def leader_flapping(cluster, prometheus):
     """The leadership of a group is transferred repeatedly."""
+
     def moved(target):
         return cluster.run("group", "transfer", 1, target).returncode == 0
+
     for iteration in range(TRANSFERS):
-        until("the leadership transfer succeeds", lambda: moved(1 + iteration % 2))
+        wait_until("the leadership transfer succeeds", lambda: moved(1 + iteration % 2))
     yield Fault(f"{TRANSFERS} times `group transfer`", {"QuorateLeaderFlapping": {"group": "1"}})
     try:
         cluster.run("status", "--watch", within=["timeout", str(WATCHED)])
     except subprocess.TimeoutExpired as error:
-        raise Failure("`status --watch` does not end with SIGTERM") from error
+        raise AssertionError("`status --watch` does not end with SIGTERM") from error
     yield {"QuorateLeaderFlapping": "`status --watch` shows a stable term; waited"}
 
 
@@ -84,9 +90,9 @@ def stalling(node):
 
     def stop():
         while not stopped.wait(RUNNING):
-            node.process.send_signal(signal.SIGSTOP)
+            node.popen.send_signal(signal.SIGSTOP)
             time.sleep(STOPPED)
-            node.process.send_signal(signal.SIGCONT)
+            node.popen.send_signal(signal.SIGCONT)
 
     thread = threading.Thread(target=stop, daemon=True)
     thread.start()
@@ -102,7 +108,9 @@ def starved_node(cluster, prometheus):
     """A node is periodically starved of CPU."""
     starved = cluster.node(2)
     with stalling(starved):
-        yield Fault(f"a node is stopped for {STOPPED * 1000:.0f} ms each second", {
-            "QuorateEventLoopLagHigh": {"instance": starved.instance}})
-        until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 3).returncode == 0)
+        yield Fault(
+            f"a node is stopped for {STOPPED * 1000:.0f} ms each second",
+            {"QuorateEventLoopLagHigh": {"instance": starved.endpoint}},
+        )
+        wait_until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 3).returncode == 0)
     yield {"QuorateEventLoopLagHigh": "`group transfer`; CPU starvation ended"}

@@ -7,8 +7,7 @@ import subprocess
 import urllib.parse
 import urllib.request
 
-from nodes import free_port
-from polling import until
+from support.processes import free_port, wait_until
 
 RULES = pathlib.Path(__file__).resolve().parents[2] / "deploy/prometheus/alerts.yml"
 # The scrape interval of deploy/prometheus/prometheus.yml, and the shortest that nodes on the same machine tolerate.
@@ -23,21 +22,23 @@ def alert_names():
 
 def scaled(rules, scale):
     """The rules with each `for:` and each window `[…]` divided; thresholds and names are unchanged."""
+
     def divide(found):
         milliseconds = int(found["count"]) * UNITS_MS[found["unit"]] // scale
         return f"{found['before']}{milliseconds}ms"
+
     return re.sub(r"(?P<before>\bfor: |\[)(?P<count>\d+)(?P<unit>[smh])\b", divide, rules)
 
 
 class Prometheus:
     """A Prometheus process and its query API."""
 
-    def __init__(self, cluster, scale, cleanup):
+    def __init__(self, cluster, scale):
         directory = cluster.directory / "prometheus"
         directory.mkdir()
         (directory / "alerts.yml").write_text(scaled(RULES.read_text(), scale))
         every = f"{max(SCRAPE_MS // scale, SCRAPE_MS_MIN)}ms"
-        targets = json.dumps([node.instance for node in cluster.nodes])
+        targets = json.dumps([node.endpoint for node in cluster.nodes])
         (directory / "prometheus.yml").write_text(f"""\
 global: {{scrape_interval: {every}, scrape_timeout: {every}, evaluation_interval: {every}}}
 rule_files: [alerts.yml]
@@ -48,15 +49,16 @@ scrape_configs:
     authorization: {{credentials_file: "{cluster.tokens["prometheus"]}"}}
     static_configs: [{{targets: {targets}}}]
 """)
-        subprocess.run(["promtool", "check", "config", directory / "prometheus.yml"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            ["promtool", "check", "config", directory / "prometheus.yml"], check=True, stdout=subprocess.DEVNULL
+        )
         self.url = f"http://127.0.0.1:{free_port()}"
-        with (directory / "log").open("wb") as log:
-            process = subprocess.Popen(
-                ["prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data",
-                 f"--web.listen-address={self.url.removeprefix('http://')}"], stdout=log, stderr=log)
-        cleanup.callback(process.wait)
-        cleanup.callback(process.terminate)
-        until("Prometheus scrapes all nodes", lambda: len(self.query('up{job="quorate"} == 1')) == len(cluster.nodes))
+        flags = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data"]
+        flags += [f"--web.listen-address={self.url.removeprefix('http://')}"]
+        cluster.testbed.start("prometheus", "prometheus", *flags)
+        wait_until(
+            "Prometheus scrapes all nodes", lambda: len(self.query('up{job="quorate"} == 1')) == len(cluster.nodes)
+        )
 
     def _get(self, path, **parameters):
         url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
@@ -71,7 +73,9 @@ scrape_configs:
     def firing(self, alert, **labels):
         """Whether the alert fires with all of these labels."""
         expected = {"alertname": alert, **labels}.items()
-        return any(item["state"] == "firing" and expected <= item["labels"].items() for item in self._get("alerts")["alerts"])
+        return any(
+            item["state"] == "firing" and expected <= item["labels"].items() for item in self._get("alerts")["alerts"]
+        )
 
     def quiet(self, alert):
         """Whether the alert is neither firing nor pending."""

@@ -25,8 +25,22 @@ DOMAIN = f"{NAMESPACE}.svc.cluster.local"
 ENTRYPOINT = "/usr/bin/quorate"
 DEADLINE_SECONDS = 120
 # A field that is not emulated must not be ignored silently.
-CONTAINER_FIELDS = {"name", "image", "imagePullPolicy", "securityContext", "command", "args", "env", "envFrom", "ports",
-                    "resources", "volumeMounts", "startupProbe", "livenessProbe", "readinessProbe"}
+CONTAINER_FIELDS = {
+    "name",
+    "image",
+    "imagePullPolicy",
+    "securityContext",
+    "command",
+    "args",
+    "env",
+    "envFrom",
+    "ports",
+    "resources",
+    "volumeMounts",
+    "startupProbe",
+    "livenessProbe",
+    "readinessProbe",
+}
 serial_numbers = itertools.count(2)
 
 
@@ -101,8 +115,14 @@ class Pod:
         memory = int(limits["memory"][:-2]) << {"Mi": 20, "Gi": 30}[limits["memory"][-2:]]
         quota = limits.get("cpu", 0) * 100000
         # Both cgroup versions, because /proc/self/cgroup shows those of this machine.
-        files = {"cgroup.controllers": "cpu memory", "memory.max": memory, "cpu.max": f"{quota or 'max'} 100000",
-                 "memory/memory.limit_in_bytes": memory, "cpu/cpu.cfs_quota_us": quota or -1, "cpu/cpu.cfs_period_us": 100000}
+        files = {
+            "cgroup.controllers": "cpu memory",
+            "memory.max": memory,
+            "cpu.max": f"{quota or 'max'} 100000",
+            "memory/memory.limit_in_bytes": memory,
+            "cpu/cpu.cfs_quota_us": quota or -1,
+            "cpu/cpu.cfs_period_us": 100000,
+        }
         for name, value in files.items():
             write(self.root / "sys/fs/cgroup" / name, f"{value}\n")
 
@@ -130,8 +150,22 @@ class Pod:
         self.network = self.release.directory / f"net-{self.serial}"
         self.network.touch()
         self.mounts.append(self.network)
-        run("unshare", f"--net={self.network}", "ip", "link", "add", "name", "eth0", "type", "veth",
-            "peer", "name", f"pod{self.serial}", "netns", os.getpid())
+        run(
+            "unshare",
+            f"--net={self.network}",
+            "ip",
+            "link",
+            "add",
+            "name",
+            "eth0",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            f"pod{self.serial}",
+            "netns",
+            os.getpid(),
+        )
         run("ip", "link", "set", f"pod{self.serial}", "master", "pods", "up")
         for command in ("link set lo up", f"address add {self.address}/16 dev eth0", "link set eth0 up"):
             run("nsenter", f"--net={self.network}", "ip", *command.split())
@@ -143,8 +177,10 @@ class Pod:
                 env.update(self.release.secrets[source["secretRef"]["name"]])
             else:
                 env.update(self.release.find("ConfigMap", source["configMapRef"]["name"])["data"])
-        fields = {"metadata.name": self.name,
-                  "metadata.labels['topology.kubernetes.io/zone']": self.release.zones.get(self.name, "")}
+        fields = {
+            "metadata.name": self.name,
+            "metadata.labels['topology.kubernetes.io/zone']": self.release.zones.get(self.name, ""),
+        }
         for item in self.container["env"]:
             if "valueFrom" in item:
                 env[item["name"]] = fields[item["valueFrom"]["fieldRef"]["fieldPath"]]
@@ -154,7 +190,15 @@ class Pod:
 
     def spawn(self, args, **streams):
         user = f"--userspec={self.security['runAsUser']}:{self.security['runAsGroup']}"
-        command = [shutil.which("nsenter"), f"--net={self.network}", shutil.which("chroot"), user, self.root, ENTRYPOINT, *args]
+        command = [
+            shutil.which("nsenter"),
+            f"--net={self.network}",
+            shutil.which("chroot"),
+            user,
+            self.root,
+            ENTRYPOINT,
+            *args,
+        ]
         return subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, text=True, **streams)
 
     def start(self):
@@ -176,7 +220,9 @@ class Pod:
         probe = self.container["readinessProbe"]
         target = (self.address, self.port(probe["httpGet"]["port"]))
         if probe["httpGet"]["scheme"] == "HTTPS":
-            connection = http.client.HTTPSConnection(*target, timeout=probe["timeoutSeconds"], context=ssl._create_unverified_context())
+            connection = http.client.HTTPSConnection(
+                *target, timeout=probe["timeoutSeconds"], context=ssl._create_unverified_context()
+            )
         else:
             connection = http.client.HTTPConnection(*target, timeout=probe["timeoutSeconds"])
         try:
@@ -238,7 +284,9 @@ class Release:
     def apply(self, *flags):
         """Does what `helm upgrade --install --wait` does."""
         action = "upgrade" if self.objects else "install"
-        manifests = run("helm", "template", RELEASE, self.chart, "--namespace", NAMESPACE, "--kube-version", "1.31", *flags)
+        manifests = run(
+            "helm", "template", RELEASE, self.chart, "--namespace", NAMESPACE, "--kube-version", "1.31", *flags
+        )
         objects = [item for item in yaml.safe_load_all(manifests) if item]
         self.run_hooks(objects, f"pre-{action}")
         self.objects = objects

@@ -77,14 +77,20 @@ def headless(manifests):
 def has_network_policy(manifests):
     """A network policy selects the pods and allows ingress only from listed sources."""
     policies = [item["spec"] for item in manifests.kind("NetworkPolicy")]
-    selected = [item for item in policies if item["podSelector"].get("matchLabels", {}).items() <= manifests.labels.items()]
-    return any("Ingress" in item["policyTypes"] and all(rule.get("from") for rule in item["ingress"]) for item in selected)
+    selected = [
+        item for item in policies if item["podSelector"].get("matchLabels", {}).items() <= manifests.labels.items()
+    ]
+    return any(
+        "Ingress" in item["policyTypes"] and all(rule.get("from") for rule in item["ingress"]) for item in selected
+    )
 
 
 def selected(manifests):
     """Every selector matches the pods of the nodes, and none matches the pod of a job."""
     selectors = [item["spec"]["selector"] for item in manifests.kind("Service")]
-    selectors += [item["spec"]["selector"]["matchLabels"] for item in manifests.kind("PodDisruptionBudget") + [manifests.set]]
+    selectors += [
+        item["spec"]["selector"]["matchLabels"] for item in manifests.kind("PodDisruptionBudget") + [manifests.set]
+    ]
     jobs = [job["spec"]["template"]["metadata"]["labels"] for job in manifests.kind("Job")]
     matches_job = any(item.items() <= labels.items() for item in selectors for labels in jobs)
     return not matches_job and all(item and item.items() <= manifests.labels.items() for item in selectors)
@@ -92,8 +98,15 @@ def selected(manifests):
 
 def jobs_admitted(manifests):
     """The network policy admits the jobs to the HTTP port."""
-    rules = [rule for item in manifests.kind("NetworkPolicy") for rule in item["spec"]["ingress"] if {"port": 7070} in rule["ports"]]
-    sources = [source["podSelector"]["matchLabels"] for rule in rules for source in rule["from"] if "podSelector" in source]
+    rules = [
+        rule
+        for item in manifests.kind("NetworkPolicy")
+        for rule in item["spec"]["ingress"]
+        if {"port": 7070} in rule["ports"]
+    ]
+    sources = [
+        source["podSelector"]["matchLabels"] for rule in rules for source in rule["from"] if "podSelector" in source
+    ]
     jobs = [job["spec"]["template"]["metadata"]["labels"] for job in manifests.kind("Job")]
     return all(any(source.items() <= labels.items() for source in sources) for labels in jobs)
 
@@ -108,7 +121,10 @@ def spread_out(manifests):
 
 def has_probes(item):
     """Liveness and readiness use different endpoints, because restarting a pod does not restore quorum."""
-    path = lambda name: item.get(name, {}).get("httpGet", {}).get("path")
+
+    def path(name):
+        return item.get(name, {}).get("httpGet", {}).get("path")
+
     return (path("livenessProbe"), path("startupProbe"), path("readinessProbe")) == ("/livez", "/livez", "/readyz")
 
 
@@ -116,7 +132,9 @@ def has_resources(item):
     """CPU and memory requests and a memory limit are set. There is no CPU limit: a throttled leader misses heartbeats."""
     resources = item.get("resources", {})
     requests, limits = resources.get("requests", {}), resources.get("limits", {})
-    return {"cpu", "memory"} <= requests.keys() and limits.keys() == {"memory"} and limits["memory"] == requests["memory"]
+    return (
+        {"cpu", "memory"} <= requests.keys() and limits.keys() == {"memory"} and limits["memory"] == requests["memory"]
+    )
 
 
 def remove(locate, *names):
@@ -133,23 +151,51 @@ def remove(locate, *names):
 
 def without(kind):
     """Breaks a rule by taking all objects of a kind away."""
-    return lambda manifests: manifests.objects.__setitem__(slice(None), [item for item in manifests.objects if item["kind"] != kind])
+    return lambda manifests: manifests.objects.__setitem__(
+        slice(None), [item for item in manifests.objects if item["kind"] != kind]
+    )
 
 
 pod, first = (lambda manifests: manifests.pod), (lambda manifests: manifests.containers[0])
 RULES = [
-    ("no root", every_pod(lambda item: item["securityContext"].get("runAsNonRoot") and item["securityContext"]["runAsUser"] > 0),
-     remove(pod, "securityContext", "runAsNonRoot")),
-    ("seccomp", every_pod(lambda item: item["securityContext"].get("seccompProfile") == {"type": "RuntimeDefault"}),
-     remove(pod, "securityContext", "seccompProfile")),
-    ("no service account token", every_pod(lambda item: item.get("automountServiceAccountToken") is False),
-     remove(pod, "automountServiceAccountToken")),
-    ("no host namespaces", every_pod(lambda item: not any(item.get(name) for name in ("hostNetwork", "hostPID", "hostIPC"))),
-     lambda a: a.pod.update(hostNetwork=True)),
-    ("read-only root", secured("readOnlyRootFilesystem", True), remove(first, "securityContext", "readOnlyRootFilesystem")),
-    ("no privilege escalation", secured("allowPrivilegeEscalation", False), remove(first, "securityContext", "allowPrivilegeEscalation")),
+    (
+        "no root",
+        every_pod(
+            lambda item: item["securityContext"].get("runAsNonRoot") and item["securityContext"]["runAsUser"] > 0
+        ),
+        remove(pod, "securityContext", "runAsNonRoot"),
+    ),
+    (
+        "seccomp",
+        every_pod(lambda item: item["securityContext"].get("seccompProfile") == {"type": "RuntimeDefault"}),
+        remove(pod, "securityContext", "seccompProfile"),
+    ),
+    (
+        "no service account token",
+        every_pod(lambda item: item.get("automountServiceAccountToken") is False),
+        remove(pod, "automountServiceAccountToken"),
+    ),
+    (
+        "no host namespaces",
+        every_pod(lambda item: not any(item.get(name) for name in ("hostNetwork", "hostPID", "hostIPC"))),
+        lambda a: a.pod.update(hostNetwork=True),
+    ),
+    (
+        "read-only root",
+        secured("readOnlyRootFilesystem", True),
+        remove(first, "securityContext", "readOnlyRootFilesystem"),
+    ),
+    (
+        "no privilege escalation",
+        secured("allowPrivilegeEscalation", False),
+        remove(first, "securityContext", "allowPrivilegeEscalation"),
+    ),
     ("no capabilities", secured("capabilities", {"drop": ["ALL"]}), remove(first, "securityContext", "capabilities")),
-    ("pinned image", every(lambda item: pinned(item["image"])), lambda a: a.containers[0].update(image="quorate:latest")),
+    (
+        "pinned image",
+        every(lambda item: pinned(item["image"])),
+        lambda a: a.containers[0].update(image="quorate:latest"),
+    ),
     ("probes", lambda a: all(map(has_probes, a.pod["containers"])), remove(first, "readinessProbe")),
     ("requests and limits", every(has_resources), remove(first, "resources", "limits")),
     ("anti-affinity", spread_out, remove(pod, "affinity")),
@@ -158,8 +204,11 @@ RULES = [
     ("network policy", has_network_policy, without("NetworkPolicy")),
     ("jobs admitted", jobs_admitted, without("NetworkPolicy")),
     ("selectors", selected, lambda a: a.labels.update({LABEL: "other"})),
-    ("volumes retained", lambda a: set(a.set["spec"]["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"},
-     lambda a: a.set["spec"]["persistentVolumeClaimRetentionPolicy"].update(whenScaled="Delete")),
+    (
+        "volumes retained",
+        lambda a: set(a.set["spec"]["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"},
+        lambda a: a.set["spec"]["persistentVolumeClaimRetentionPolicy"].update(whenScaled="Delete"),
+    ),
 ]
 
 

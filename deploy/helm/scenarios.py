@@ -6,13 +6,15 @@ Usage: scenarios.py BINARY CHART WORK_DIRECTORY [SCENARIO…]
 import json
 import os
 import secrets
-import socket
 import ssl
 import sys
 import time
 from pathlib import Path
 
 from kubelet import DOMAIN, Release, create_network, run, until
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "cluster-tests"))
+from support.resp import Connection, decode
 
 NAME = "cache-quorate"
 KEYS = 200
@@ -25,22 +27,33 @@ INSECURE = ("--values", "values/insecure.yaml")
 def create_secrets(release):
     """Follows docs/operations/kubernetes.md."""
     certs = release.directory / "certs"
-    run(release.binary, "tls", "init", certs, "--nodes", 1, "--host", f"*.{NAME}-peers.{DOMAIN}",
-        "--host", f"{NAME}.{DOMAIN}", "--host", f"{NAME}-sentinel.{DOMAIN}")
+    run(
+        release.binary,
+        "tls",
+        "init",
+        certs,
+        "--nodes",
+        1,
+        "--host",
+        f"*.{NAME}-peers.{DOMAIN}",
+        "--host",
+        f"{NAME}.{DOMAIN}",
+        "--host",
+        f"{NAME}-sentinel.{DOMAIN}",
+    )
     files = {"tls.crt": "node-1.pem", "tls.key": "node-1.key", "ca.crt": "ca.pem"}
     release.secrets[f"{NAME}-tls"] = {key: (certs / name).read_text() for key, name in files.items()}
     release.secrets[f"{NAME}-root-token"] = {"root-token": secrets.token_urlsafe(32)}
 
 
 def redis(release, commands, service=NAME, port=7270, authenticate=True):
-    """Sends inline commands through a Service, with TLS. Returns the lines of the replies, without the length prefixes."""
+    """Sends commands through a Service, with TLS. Returns the replies as `Connection.read_exact` does."""
     context = ssl.create_default_context(cadata=release.secrets[f"{NAME}-tls"]["ca.crt"])
-    login = [f"AUTH {release.secrets[f'{NAME}-root-token']['root-token']}"] if authenticate else []
-    with socket.create_connection(release.service_address(service, port), timeout=30) as tcp:
-        with context.wrap_socket(tcp, server_hostname=f"{service}.{DOMAIN}") as connection:
-            connection.sendall("".join(f"{command}\r\n" for command in [*login, *commands, "QUIT"]).encode())
-            lines = connection.makefile().read().splitlines()
-    return [line for line in lines[len(login):-1] if line[0] not in "$*"]
+    host, port = release.service_address(service, port)
+    with Connection(port, host, tls=context, tls_name=f"{service}.{DOMAIN}") as connection:
+        if authenticate:
+            connection.call("AUTH", release.secrets[f"{NAME}-root-token"]["root-token"])
+        return connection.pipeline_exact([command.split() for command in commands])
 
 
 def write_keys(release, prefix):
@@ -98,7 +111,9 @@ def check_pods_wait(release, *ordinals):
         time.sleep(0.2)
     for pod in pods:
         assert pod.passes("livenessProbe")
-        assert pod.exec("set", "stray", "1", "--timeout", "1s") is None, f"{pod.name} accepted a write without a majority"
+        assert pod.exec("set", "stray", "1", "--timeout", "1s") is None, (
+            f"{pod.name} accepted a write without a majority"
+        )
 
 
 def installation_has_tls_tokens_and_backups(release):
@@ -113,10 +128,14 @@ def installation_has_tls_tokens_and_backups(release):
     assert pod.get("/v1/cluster") == 401
     assert pod.get("/metrics") == 200
     assert pod.exec("status", "--endpoint", f"http://{release.host(0)}:7070", "--timeout", "1s") is None
-    host, port = redis(release, ["SENTINEL GET-MASTER-ADDR-BY-NAME quorate"], f"{NAME}-sentinel", 26379)
+    [address] = redis(release, ["SENTINEL GET-MASTER-ADDR-BY-NAME quorate"], f"{NAME}-sentinel", 26379)
+    host, port = decode(address, text=True)
     assert host in map(release.host, release.pods) and port == "7270"
 
-    until("a scheduled backup has all keys", lambda: f" {KEYS} keys" in (pod.exec("backup", "verify", "/var/backups/quorate") or ""))
+    until(
+        "a scheduled backup has all keys",
+        lambda: f" {KEYS} keys" in (pod.exec("backup", "verify", "/var/backups/quorate") or ""),
+    )
     files = list((release.claims / "backups").rglob("*.quorate"))
     assert files and not any(path.stat().st_mode & 0o007 for path in files), "backups are world-readable"
 
@@ -133,7 +152,12 @@ def rolling_restart_does_not_drain(release):
     before = install(release)
     pods = dict(release.pods)
     # The metrics token changes the pod template, and the settings cover each type of value.
-    release.apply("--set", "metrics.tokenSecretName=metrics", "--set-json", 'settings={"value-max":2000000,"log-keys":true,"slow-log":"1s"}')
+    release.apply(
+        "--set",
+        "metrics.tokenSecretName=metrics",
+        "--set-json",
+        'settings={"value-max":2000000,"log-keys":true,"slow-log":"1s"}',
+    )
     assert all(release.pods[ordinal] is not pod and pod.process.returncode == 0 for ordinal, pod in pods.items())
     after = settled(release)
     assert ids(after) == ids(before)

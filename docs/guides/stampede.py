@@ -1,6 +1,6 @@
 """Demonstrates a cache stampede on a slow database: unprotected, with fill leases, and with early refresh.
 
-    pip install redis; quorate demo; python docs/guides/stampede.py [port] [drawing.svg]
+pip install redis; quorate demo; python docs/guides/stampede.py [port] [drawing.svg]
 """
 
 import sys
@@ -75,11 +75,15 @@ def draw(path):
         tenths = [int(when * 10) for when in times]
         strokes = "".join(f"M{120 + 5 * at} {y}v-{2 + tenths.count(at) // 4}" for at in sorted(set(tenths)))
         label = f"{len(times)} queries, p99 {p99:.0f} ms"
-        lines.append(f'<text x="10" y="{y}">{name}</text><path d="{strokes}" stroke="#c33" stroke-width="4"/>'
-                     f'<text x="640" y="{y}">{label}</text>')
+        lines.append(
+            f'<text x="10" y="{y}">{name}</text><path d="{strokes}" stroke="#c33" stroke-width="4"/>'
+            f'<text x="640" y="{y}">{label}</text>'
+        )
     with open(path, "w") as file:
-        file.write('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 820 130" font-family="sans-serif" '
-                   f'font-size="14"><rect width="820" height="130" fill="#fff"/>{"".join(lines)}</svg>\n')
+        file.write(
+            '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 820 130" font-family="sans-serif" '
+            f'font-size="14"><rect width="820" height="130" fill="#fff"/>{"".join(lines)}</svg>\n'
+        )
 
 
 [measure(read) for read in (plain, leased, refreshed)]

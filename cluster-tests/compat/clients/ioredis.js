@@ -1,4 +1,4 @@
-// ioredis against Quorate: `ioredis.js plain|cluster PORT`. `run` describes the test protocol.
+// ioredis against Quorate: `ioredis.js plain|cluster PORT`. test_clients.py describes the test protocol.
 "use strict";
 
 const assert = require("node:assert");

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redis-cli against Quorate: `redis-cli.sh plain|cluster PORT`. `run` describes the test protocol.
+# redis-cli against Quorate: `redis-cli.sh plain|cluster PORT`. test_clients.py describes the test protocol.
 #
 # A single redis-cli process does all the writes. Its output does not say which command a reply belongs to, and a command that got
 # no reply prints nothing. So each write follows an ECHO of its number, and counts as acknowledged if an OK follows that number.
@@ -29,7 +29,7 @@ smoke_test() {
     expect $'2\nOK\nQUEUED\n3' <<<$'GET {cli}a\nMULTI\nINCR {cli}a\nEXEC'
     expect 1 DEL '{cli}a'
     # Mass insertion, which does not follow redirections.
-    [[ $mode == cluster ]] || printf 'SET {cli}%d v\r\n' {1..1000} | "${cli[@]}" --pipe | grep -q 'errors: 0, replies: 1000'
+    [[ $mode == cluster ]] || printf 'SET {cli}%d v\r\n' {1..1000} | "${cli[@]}" --pipe | grep 'errors: 0, replies: 1000' >/dev/null
 }
 
 # Prints the commands for $2 writes, numbered from $1.

@@ -1,4 +1,4 @@
-"""redis-py against Quorate: `redis-py.py plain|cluster PORT`. `run` describes the test protocol."""
+"""redis-py against Quorate: `redis-py.py plain|cluster PORT`. test_clients.py describes the test protocol."""
 
 import sys
 import threading

@@ -4,11 +4,11 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 
-from generate import BATCH_SCRIPT, CALL_SCRIPTS, FUNCTION_NAMES, SCRIPT_LIBRARY, words
-from grammar import REDIS_8, VALKEY_9
-from known import KNOWN
-from resp import Connection, execute, is_error
-from versions import VERSION_DIFFERENCES
+from compat.differential.generate import BATCH_SCRIPT, CALL_SCRIPTS, FUNCTION_NAMES, SCRIPT_LIBRARY, words
+from compat.differential.grammar import REDIS_8, VALKEY_9
+from compat.differential.known import KNOWN
+from compat.differential.versions import VERSION_DIFFERENCES
+from support.resp import Connection, encode, is_error
 
 # The generator selects no other database.
 DATABASES = (b"0", b"1")
@@ -66,14 +66,26 @@ def script_of(command):
         return SCRIPT_OF_FUNCTION.get(command[1].removesuffix(b"_ro"))
 
 
-def run_case(ports, case):
+@dataclass
+class Servers:
+    """The ports of both servers, and the version of the reference."""
+
+    redis: int
+    quorate: int
+    reference: str
+
+
+def run_case(servers, case):
     commands = [command for step in case.steps for command in step]
-    setup = [[b"FLUSHALL"], words("FUNCTION FLUSH"), [b"FUNCTION", b"LOAD", SCRIPT_LIBRARY], [b"HELLO", b"%d" % case.protocol]]
-    # Valkey 9.1.0 sometimes stops replying in the middle of these pipelines.
-    pipelines = ports.reference != VALKEY_9
-    with Connection("Redis", ports.redis, pipelines) as redis, Connection("Quorate", ports.quorate) as quorate:
-        comparison = Comparison([redis, quorate], ports.reference)
-        for replies in execute([redis, quorate], setup):
+    setup = [
+        [b"FLUSHALL"],
+        words("FUNCTION FLUSH"),
+        [b"FUNCTION", b"LOAD", SCRIPT_LIBRARY],
+        [b"HELLO", b"%d" % case.protocol],
+    ]
+    with Connection(servers.redis) as redis, Connection(servers.quorate) as quorate:
+        comparison = Comparison([redis, quorate], servers.reference)
+        for replies in comparison.execute(setup):
             if any(is_error(reply) for reply in replies):
                 raise ConnectionError(f"cannot start a case: {replies}")
         comparison.run(commands)
@@ -94,11 +106,22 @@ class Comparison:
         self.previous = None
         self.has_diverged = False
 
+    def execute(self, commands):
+        """Lets both servers work at the same time, and returns the replies of each."""
+        redis, quorate = self.connections
+        quorate.send(b"".join(encode(*command) for command in commands))
+        if self.reference == VALKEY_9:
+            # Valkey 9.1.0 sometimes stops replying in the middle of these pipelines.
+            expected = [redis.pipeline_exact([command])[0] for command in commands]
+        else:
+            expected = redis.pipeline_exact(commands)
+        return expected, [quorate.read_exact() for _ in commands]
+
     def run(self, commands):
         """Executes and compares commands. Returns Redis's replies, or nothing if the data may differ by now."""
         if self.has_diverged:
             return []
-        redis, quorate = execute(self.connections, commands)
+        redis, quorate = self.execute(commands)
         self.elapsed_ms = int((time.monotonic() - self.started) * 1000) + CLOCK_TOLERANCE_MS
         for command, *replies in zip(commands, redis, quorate):
             self.result.compared += 1

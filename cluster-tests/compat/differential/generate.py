@@ -6,8 +6,8 @@ A case is a protocol version and a list of steps. A step is a list of commands t
 import random
 from dataclasses import dataclass
 
-import grammar
-from grammar import encode
+from compat.differential import grammar
+from compat.differential.grammar import encode
 
 STEPS_PER_CASE = 200
 MUTATION_PROBABILITY = 0.12
@@ -26,7 +26,8 @@ BATCH_SCRIPT = (
 # The same scripts as functions, each also with the suffix `_ro` and the flag `no-writes`. Every case starts with this library.
 FUNCTION_NAMES = dict(zip([*CALL_SCRIPTS, BATCH_SCRIPT], [b"call", b"pcall", b"pcall3", b"batch"]))
 SCRIPT_LIBRARY = b"#!lua name=scripts\n" + b" ".join(
-    b"redis.register_function{function_name='%s', callback=function(KEYS, ARGV) %s end, flags={%s}}" % (name + suffix, script, flags)
+    b"redis.register_function{function_name='%s', callback=function(KEYS, ARGV) %s end, flags={%s}}"
+    % (name + suffix, script, flags)
     for script, name in FUNCTION_NAMES.items()
     for suffix, flags in [(b"", b""), (b"_ro", b"'no-writes'")]
 )
@@ -125,14 +126,25 @@ class Generator:
         elif mutation == "move":
             command[other:] = command[other + 2 :] + command[other : other + 2]
         else:
-            command[1:] = [argument.lower() if argument.decode("latin-1") in keywords else argument for argument in command[1:]]
+            command[1:] = [
+                argument.lower() if argument.decode("latin-1") in keywords else argument for argument in command[1:]
+            ]
 
     def transaction(self):
         steps = [[[b"MULTI"]]]
         for _ in range(self.random.randint(0, 5)):
             dice = self.random.random()
             if dice < 0.04:
-                invalid = ["MULTI", "WATCH s1", "UNWATCH", "NOSUCH a", "CLIENT SETNAME", "CONFIG GET", "SCRIPT NOSUCH", "EXEC x"]
+                invalid = [
+                    "MULTI",
+                    "WATCH s1",
+                    "UNWATCH",
+                    "NOSUCH a",
+                    "CLIENT SETNAME",
+                    "CONFIG GET",
+                    "SCRIPT NOSUCH",
+                    "EXEC x",
+                ]
                 steps.append([words(self.random.choice(invalid))])
             else:
                 steps.append(self.script() if dice < 0.12 else self.step(is_nested=True))
@@ -167,7 +179,9 @@ class Generator:
         if kind == "copy":
             return [[b"EVAL", COPY_SCRIPT, b"2", encode(values.key()), encode(values.key())]]
         if kind == "scan":
-            name, key, stride = choice([("hscan", values.hash(), 2), ("sscan", values.set(), 1), ("zscan", values.zset(), 2)])
+            name, key, stride = choice(
+                [("hscan", values.hash(), 2), ("sscan", values.set(), 1), ("zscan", values.zset(), 2)]
+            )
             return [[b"EVAL", SCAN_SCRIPT, *words(f"1 {key} {name} {choice([1, 7, 100])} {stride}")]]
         if kind == "lua":
             script = encode("return " + choice(LUA_VALUES).strip())
@@ -291,7 +305,13 @@ def is_repeatable(command):
         # Elements with equal weights are in no specified order.
         has_ties = b"ALPHA" in upper and any(b"*" in pattern for pattern in after(b"BY"))
         return not (has_ties and (b"STORE" in upper or b"LIMIT" in upper))
-    if name.startswith(b"GEO") or name.startswith(b"PF") or name.startswith(b"Z") and b"LEX" in name or b"BYLEX" in upper:
+    if (
+        name.startswith(b"GEO")
+        or name.startswith(b"PF")
+        or name.startswith(b"Z")
+        and b"LEX" in name
+        or b"BYLEX" in upper
+    ):
         return uses_reserved_keys(command, after(b"STORE", b"STOREDIST"))
     return name != b"ZRANGESTORE" or not RESERVED_KEYS.intersection(command[1:2]) and b"lex" not in command[3:]
 

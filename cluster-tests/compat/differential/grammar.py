@@ -36,13 +36,103 @@ HLL_KEYS = ["hll1", "hll2", "hll3"] * 5 + WRONG_TYPE_KEYS
 
 EDGE_INTEGERS = [0, -1, 1, 2**31 - 1, 2**31, -(2**31), 2**32, 2**53 + 1, I64_MAX, -I64_MAX, -I64_MAX - 1, I64_MAX + 1]
 EDGE_INTEGERS += ["", "x", "1.5", "+1", "01", "-0", " 1", "1 ", "1e2"]
-EDGE_FLOATS = ["inf", "-inf", "+inf", "Infinity", "nan", "-0", "1e308", "-1e308", "1e999", "1e-999", "5e-324", "1e17", "1e-5"]
+EDGE_FLOATS = [
+    "inf",
+    "-inf",
+    "+inf",
+    "Infinity",
+    "nan",
+    "-0",
+    "1e308",
+    "-1e308",
+    "1e999",
+    "1e-999",
+    "5e-324",
+    "1e17",
+    "1e-5",
+]
 EDGE_FLOATS += ["0.1", "3.3", ".5", "5.", "+2", "1E2", "", " 1", "1 ", "x", "1e", "--1", "0x10", 2**53 + 1, I64_MAX]
-EDGE_IDS = ["0", "0-0", "0-1", "-", "+", "$", ">", "(", "(-", "(+", "(0-0", "", "x", "1-", "-1", "1-x", "1-2-3", "+1", "01-01"]
-EDGE_IDS += ["1-*", "0-*", "1-1-*", U64_MAX, U64_MAX + 1, f"1-{U64_MAX}", f"{U64_MAX}-{U64_MAX}", f"({U64_MAX}-{U64_MAX}"]
-EDGE_STRINGS = ["", " ", "A", "a b", "a\r\nb", "z\0\xff", "m" * 65, "n" * 1100, "-0", "007", I64_MAX, -I64_MAX - 1, "1.5"]
-PATTERNS = ["*", "a*", "?", "[a-c]", "[^a]*", "*1", "\\a", "[", "[a", "[]", "[b-a]", "[a-]", "m*m", "", "**", "n" * 1100]
-EDGE_ARGUMENTS = EDGE_INTEGERS + ["a", "inf", "nan", "(1", "[a", "-", "+", "$", ">", "0-1", "NX", "COUNT", "LIMIT", "s1", "l1"]
+EDGE_IDS = [
+    "0",
+    "0-0",
+    "0-1",
+    "-",
+    "+",
+    "$",
+    ">",
+    "(",
+    "(-",
+    "(+",
+    "(0-0",
+    "",
+    "x",
+    "1-",
+    "-1",
+    "1-x",
+    "1-2-3",
+    "+1",
+    "01-01",
+]
+EDGE_IDS += [
+    "1-*",
+    "0-*",
+    "1-1-*",
+    U64_MAX,
+    U64_MAX + 1,
+    f"1-{U64_MAX}",
+    f"{U64_MAX}-{U64_MAX}",
+    f"({U64_MAX}-{U64_MAX}",
+]
+EDGE_STRINGS = [
+    "",
+    " ",
+    "A",
+    "a b",
+    "a\r\nb",
+    "z\0\xff",
+    "m" * 65,
+    "n" * 1100,
+    "-0",
+    "007",
+    I64_MAX,
+    -I64_MAX - 1,
+    "1.5",
+]
+PATTERNS = [
+    "*",
+    "a*",
+    "?",
+    "[a-c]",
+    "[^a]*",
+    "*1",
+    "\\a",
+    "[",
+    "[a",
+    "[]",
+    "[b-a]",
+    "[a-]",
+    "m*m",
+    "",
+    "**",
+    "n" * 1100,
+]
+EDGE_ARGUMENTS = EDGE_INTEGERS + [
+    "a",
+    "inf",
+    "nan",
+    "(1",
+    "[a",
+    "-",
+    "+",
+    "$",
+    ">",
+    "0-1",
+    "NX",
+    "COUNT",
+    "LIMIT",
+    "s1",
+    "l1",
+]
 
 TEMPLATES = {
     "string": """
@@ -299,7 +389,15 @@ LIBRARIES = [
     "redis.register_function{function_name='bad', callback=function() return {redis.pcall('del', 's1')} end, flags={'no-writes'}}",
     "#!LUA name=three\nredis.register_function('get', function() return 3 end)",
 ]
-INVALID_LIBRARIES = ["", "return 1", "#!lua\n", "#!lua name=one\n", "#!js name=one\n", "#!lua name=a-b\n", "#!lua name=one x=y\n"]
+INVALID_LIBRARIES = [
+    "",
+    "return 1",
+    "#!lua\n",
+    "#!lua name=one\n",
+    "#!js name=one\n",
+    "#!lua name=a-b\n",
+    "#!lua name=one x=y\n",
+]
 # The reply of Redis 7.0 to FUNCTION DUMP with a third version of `one`.
 LIBRARY_PAYLOAD = (
     "f5404623216c7561206e616d653d6f6e650a72656469732e72656769737465725f66756e6374696f6e28277075"
@@ -366,7 +464,9 @@ class Values:
         return self.mostly(self.choice(["a", "b", "c", "d", 1, 2, 10, -3]), EDGE_STRINGS)
 
     def value(self):
-        return self.mostly(self.choice(["a", "hello", "yellow", 0, 7, -12, "2.5"]), EDGE_STRINGS + ["\xff\xff", "\0\0"], 0.15)
+        return self.mostly(
+            self.choice(["a", "hello", "yellow", 0, 7, -12, "2.5"]), EDGE_STRINGS + ["\xff\xff", "\0\0"], 0.15
+        )
 
     def integer(self):
         return self.mostly(self.random.randint(-200, 200), EDGE_INTEGERS, 0.2)
@@ -387,7 +487,9 @@ class Values:
         return self.mostly(self.random.randint(0, 1), EDGE_INTEGERS + [2])
 
     def width(self):
-        return self.mostly(self.choice(["u1", "i4", "u8", "i8", "i16", "u63", "i64"]), ["u64", "i65", "i0", "x8", "I8", "u", ""])
+        return self.mostly(
+            self.choice(["u1", "i4", "u8", "i8", "i16", "u63", "i64"]), ["u64", "i65", "i0", "x8", "I8", "u", ""]
+        )
 
     def position(self):
         return self.mostly(self.choice([0, 3, 8, 61, "#0", "#2"]), ["#", "#-1", "#x", -1, 2**32, I64_MAX])
@@ -399,7 +501,9 @@ class Values:
         return self.choice(["", "", "("]) + str(self.choice([self.float(), self.float(), "-inf", "+inf"]))
 
     def name(self):
-        return self.mostly(self.choice(["-", "+", f"[{self.member()}", f"({self.member()}"]), ["", "a", "[", "(", "-a", "+a"])
+        return self.mostly(
+            self.choice(["-", "+", f"[{self.member()}", f"({self.member()}"]), ["", "a", "[", "(", "-a", "+a"]
+        )
 
     def timeout(self):
         return self.mostly("0.002", ["-1", "x", "", "nan", " 1", "1e999999", "-inf"])
@@ -553,8 +657,15 @@ def families(reference):
 
 
 def command_names(reference):
-    return {name.decode() for templates in families(reference).values() for template in templates for name in first_words(template.nodes)}
+    return {
+        name.decode()
+        for templates in families(reference).values()
+        for template in templates
+        for name in first_words(template.nodes)
+    }
 
 
 def first_words(nodes):
-    return [nodes[0]] if isinstance(nodes[0], bytes) else [word for choice in nodes[0][0] for word in first_words(choice)]
+    return (
+        [nodes[0]] if isinstance(nodes[0], bytes) else [word for choice in nodes[0][0] for word in first_words(choice)]
+    )

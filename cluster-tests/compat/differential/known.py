@@ -7,11 +7,11 @@ Each one quotes its entry in docs/reference/redis-compatibility.md, and `check_d
 import re
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Callable
 
-from resp import is_error, is_null
+from support.resp import is_error, is_null
 
 EQUAL = (None, None)
 KEY_LENGTH_ERROR = r"-ERR key of \d+ bytes exceeds the limit"
@@ -67,7 +67,10 @@ def merge(redis, quorate, is_equivalent, path=()):
     The path has one item for each enclosing aggregate: the index, and the element before it, which in a map is the name.
     """
     if isinstance(redis, list) and isinstance(quorate, list) and len(redis) == len(quorate):
-        items = [merge(redis[at], quorate[at], is_equivalent, (*path, (at - 1, redis[at - 1]))) for at in range(1, len(redis))]
+        items = [
+            merge(redis[at], quorate[at], is_equivalent, (*path, (at - 1, redis[at - 1])))
+            for at in range(1, len(redis))
+        ]
         return [quorate[0], *items]
     return redis if redis != quorate and is_equivalent(redis, quorate, path) else quorate
 
@@ -125,7 +128,9 @@ def key_length(exchange):
 
 @known("Error messages", "tail call")
 def line_of_tail_call(exchange):
-    is_tail_call = exchange.in_script or any(argument.startswith(b"local v = redis.call") for argument in exchange.command)
+    is_tail_call = exchange.in_script or any(
+        argument.startswith(b"local v = redis.call") for argument in exchange.command
+    )
     if is_tail_call and is_error(exchange.redis) and is_error(exchange.quorate) and "@user_" not in exchange.quorate:
         return re.sub(r", on @user_(script:1|function:2)\.$", "", exchange.redis), exchange.quorate
 
@@ -220,7 +225,9 @@ def tied_places(exchange):
                 positions.setdefault(member, set()).add((longitude, latitude))
 
     def is_tied(redis, quorate, path):
-        is_member = isinstance(redis, bytes) and isinstance(quorate, bytes) and [index for index, _ in path[1:]] in ([], [0])
+        is_member = (
+            isinstance(redis, bytes) and isinstance(quorate, bytes) and [index for index, _ in path[1:]] in ([], [0])
+        )
         return is_member and positions.get(redis, set()) & positions.get(quorate, set())
 
     if are_aggregates(exchange) and len(set(map(repr, exchange.quorate))) == len(exchange.quorate):
@@ -238,7 +245,9 @@ def random_elements(exchange):
             listing = listing[::2]
     may_repeat = any(count.startswith(b"-") for count in exchange.command[2:3])
     if set(picked) <= set(listing) and (may_repeat or max(Counter(picked).values(), default=1) == 1):
-        return merged(exchange, lambda redis, quorate, _: type(redis) is type(quorate) is not list and not is_null(redis))
+        return merged(
+            exchange, lambda redis, quorate, _: type(redis) is type(quorate) is not list and not is_null(redis)
+        )
 
 
 SCORE_COMMANDS = """ZADD ZINCRBY ZSCORE ZMSCORE ZRANGE ZREVRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZPOPMIN ZPOPMAX ZMPOP BZPOPMIN
@@ -276,14 +285,20 @@ def shortest_coordinates(exchange):
         value = to_float(quorate)
         if value is None or type(redis) is not type(quorate):
             return False
-        return text_of(redis) in (f"{value:.17f}".rstrip("0"), f"{value:.17g}") or to_float(redis) == float(f"{value:.17f}")
+        return text_of(redis) in (f"{value:.17f}".rstrip("0"), f"{value:.17g}") or to_float(redis) == float(
+            f"{value:.17f}"
+        )
 
     return merged(exchange, is_same_double)
 
 
 @known("Floating-point arguments", "Hexadecimal", ends_case=True)
 def hexadecimal_floats(exchange):
-    if {b"0x10", b"(0x10"}.intersection(exchange.command) and is_error(exchange.quorate) and "float" in exchange.quorate:
+    if (
+        {b"0x10", b"(0x10"}.intersection(exchange.command)
+        and is_error(exchange.quorate)
+        and "float" in exchange.quorate
+    ):
         return EQUAL
 
 
@@ -311,8 +326,14 @@ def invalid_condition(exchange):
 
 @known("`FUNCTION LOAD`", "Invalid code is reported before an existing library", "FUNCTION")
 def invalid_code_of_existing_library(exchange):
-    if is_error(exchange.redis) and is_error(exchange.quorate) and re.fullmatch(r"-ERR Library '\w+' already exists", exchange.redis):
-        if re.match(r"-ERR (No functions registered|Error compiling function|Error registering functions)", exchange.quorate):
+    if (
+        is_error(exchange.redis)
+        and is_error(exchange.quorate)
+        and re.fullmatch(r"-ERR Library '\w+' already exists", exchange.redis)
+    ):
+        if re.match(
+            r"-ERR (No functions registered|Error compiling function|Error registering functions)", exchange.quorate
+        ):
             return EQUAL
 
 
@@ -331,7 +352,9 @@ def smallest_rank(exchange):
 
 @known("`PFCOUNT`", "read-only scripts may call it", "PFCOUNT")
 def read_only_pfcount(exchange):
-    if is_error(exchange.redis) and exchange.redis.startswith("-ERR Write commands are not allowed from read-only scripts"):
+    if is_error(exchange.redis) and exchange.redis.startswith(
+        "-ERR Write commands are not allowed from read-only scripts"
+    ):
         return EQUAL
 
 
@@ -409,7 +432,12 @@ def group_counters(exchange):
 
 @known("`OBJECT ENCODING`", "written in a single command", "OBJECT")
 def encodings(exchange):
-    same_type = [{b"int", b"embstr", b"raw"}, {b"listpack", b"hashtable"}, {b"intset", b"hashtable"}, {b"listpack", b"skiplist"}]
+    same_type = [
+        {b"int", b"embstr", b"raw"},
+        {b"listpack", b"hashtable"},
+        {b"intset", b"hashtable"},
+        {b"listpack", b"skiplist"},
+    ]
     if any({exchange.redis, exchange.quorate} <= names for names in same_type):
         return EQUAL
 
@@ -506,4 +534,7 @@ def stars_match_empty_key(exchange):
 
     if b"**" in exchange.command and are_aggregates(exchange):
         reply = exchange.quorate
-        return exchange.redis, without_empty_key(reply) if exchange.name == "KEYS" else [*reply[:2], without_empty_key(reply[2])]
+        return exchange.redis, without_empty_key(reply) if exchange.name == "KEYS" else [
+            *reply[:2],
+            without_empty_key(reply[2]),
+        ]

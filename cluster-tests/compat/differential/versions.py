@@ -8,9 +8,9 @@ fixes one side, so a reply that matches neither version still fails.
 import functools
 import re
 
-from grammar import REDIS_7, REDIS_8, VALKEY_9
-from known import EQUAL, SCORE_COMMANDS, KnownDifference, leaves, merge, text_of, to_float
-from resp import is_error, is_null
+from compat.differential.grammar import REDIS_7, REDIS_8, VALKEY_9
+from compat.differential.known import EQUAL, SCORE_COMMANDS, KnownDifference, leaves, merge, text_of, to_float
+from support.resp import is_error, is_null
 
 # The entries that apply with each reference.
 VERSION_DIFFERENCES = {REDIS_7: [], REDIS_8: [], VALKEY_9: []}
@@ -31,9 +31,13 @@ def changed(commands="", ends_case=False, only_in=(), is_adopted=False):
             return replies and replies[::-1]
 
         for server in () if is_adopted else only_in or (REDIS_8, VALKEY_9):
-            VERSION_DIFFERENCES[server].append(KnownDifference("", "", set(commands.split()), ends_case, with_new_reference))
+            VERSION_DIFFERENCES[server].append(
+                KnownDifference("", "", set(commands.split()), ends_case, with_new_reference)
+            )
         if not only_in:
-            VERSION_DIFFERENCES[REDIS_7].append(KnownDifference("", "", set(commands.split()), ends_case, with_old_reference))
+            VERSION_DIFFERENCES[REDIS_7].append(
+                KnownDifference("", "", set(commands.split()), ends_case, with_old_reference)
+            )
         return function
 
     return register
@@ -58,8 +62,16 @@ def valkey_messages(_, old, new):
     for pattern, replacement in VALKEY_MESSAGES:
         old = re.sub(pattern, replacement, old)
     new = re.sub(r"member .* does not exist", "could not decode requested zset member", new)
-    new = re.sub(r"unknown subcommand .* HELP\.|Unknown command(?= called)", "unknown", new) if "called from script" in old else new
-    old = re.sub(r"Unknown Redis command called from script", "unknown called from script" if "called from" in new else "unknown", old)
+    new = (
+        re.sub(r"unknown subcommand .* HELP\.|Unknown command(?= called)", "unknown", new)
+        if "called from script" in old
+        else new
+    )
+    old = re.sub(
+        r"Unknown Redis command called from script",
+        "unknown called from script" if "called from" in new else "unknown",
+        old,
+    )
     # Valkey does not name the script.
     return tuple(re.sub(r" script: (\w+(, on @\w+:\d+\.)?|on @\w+:\d+\.)$", "", reply) for reply in (old, new))
 
@@ -73,7 +85,9 @@ def misuse_aborts_transaction(_, old, new):
 @changed("SCAN", only_in=[VALKEY_9])
 def unknown_scan_type(exchange, old, new):
     """Redis only uses the last TYPE, and Valkey validates each."""
-    if says(new, "unknown type name") and (old == ["*", b"0", ["*"]] or is_error(old) or exchange.upper.count(b"TYPE") > 1):
+    if says(new, "unknown type name") and (
+        old == ["*", b"0", ["*"]] or is_error(old) or exchange.upper.count(b"TYPE") > 1
+    ):
         return EQUAL
 
 
@@ -89,7 +103,11 @@ def expiry_before_key(exchange, old, new):
 def repeated_condition(exchange, _, new):
     """Redis 8 uses the last IFEQ, and Valkey rejects the command."""
     options = iter(exchange.upper[3:])
-    conditions = [option for option in options if option in (b"IFEQ", b"EX", b"PX", b"EXAT", b"PXAT") and next(options, None) is not None]
+    conditions = [
+        option
+        for option in options
+        if option in (b"IFEQ", b"EX", b"PX", b"EXAT", b"PXAT") and next(options, None) is not None
+    ]
     if conditions.count(b"IFEQ") > 1 and says(new, "ERR syntax error"):
         return EQUAL
 
@@ -104,7 +122,10 @@ def existence_after_comparison(exchange, old, _):
 
 
 def has_negative_offset(exchange):
-    return any(option == b"LIMIT" and re.fullmatch(rb"-[1-9]\d*", offset) for option, offset in zip(exchange.upper, exchange.command[1:]))
+    return any(
+        option == b"LIMIT" and re.fullmatch(rb"-[1-9]\d*", offset)
+        for option, offset in zip(exchange.upper, exchange.command[1:])
+    )
 
 
 @changed("ZRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX", only_in=[VALKEY_9])
@@ -183,7 +204,13 @@ def new_stream_fields(_, old, new):
 @changed("SCAN HSCAN SSCAN ZSCAN")
 def cursor_syntax(exchange, old, new):
     cursor = exchange.command[1 if exchange.name == "SCAN" else 2 :][:1]
-    if cursor == [b""] and says(new, "invalid cursor") or cursor and cursor[0].startswith(b" ") and says(old, "invalid cursor"):
+    if (
+        cursor == [b""]
+        and says(new, "invalid cursor")
+        or cursor
+        and cursor[0].startswith(b" ")
+        and says(old, "invalid cursor")
+    ):
         return EQUAL
 
 
@@ -192,7 +219,12 @@ def score_notation(_, old, new):
     """Newer servers print the same digits as Quorate, but use an exponent in other cases."""
 
     def is_same_double(old, new, _):
-        return type(old) is type(new) and to_float(old) is not None and to_float(old) == to_float(new) and "e" in text_of(old) + text_of(new)
+        return (
+            type(old) is type(new)
+            and to_float(old) is not None
+            and to_float(old) == to_float(new)
+            and "e" in text_of(old) + text_of(new)
+        )
 
     return old, merge(old, new, is_same_double)
 
@@ -238,7 +270,9 @@ def optional_end(exchange, old, _):
 
 @changed("BITCOUNT BITPOS")
 def order_of_argument_checks(exchange, old, new):
-    if len(exchange.command) > 4 and {"syntax", "value"} == {reply.split()[1] for reply in (old, new) if says(reply, "-ERR ")}:
+    if len(exchange.command) > 4 and {"syntax", "value"} == {
+        reply.split()[1] for reply in (old, new) if says(reply, "-ERR ")
+    }:
         return EQUAL
 
 
@@ -258,7 +292,11 @@ def truncated_list_index(exchange, old, new):
 def exhausted_sequence_message(exchange, old, new):
     """Redis 7.0 chooses the message by errno, which it does not set when the sequence number of `ms-*` would overflow."""
     has_automatic_sequence = any(argument.endswith(b"-*") for argument in exchange.command)
-    if has_automatic_sequence and says(old, "Elements are too large") and says(new, "equal or smaller than the target stream top item"):
+    if (
+        has_automatic_sequence
+        and says(old, "Elements are too large")
+        and says(new, "equal or smaller than the target stream top item")
+    ):
         return EQUAL
 
 
@@ -285,5 +323,9 @@ def stricter_score_ranges(exchange, old, new):
 @changed("XREAD XREADGROUP")
 def last_entry_id(exchange, old, new):
     """XREAD accepts the ID `+` since Redis 7.4, and XREADGROUP has its own error for it."""
-    if b"+" in exchange.command and says(old, "Invalid stream ID") and (exchange.name == "XREAD" or says(new, "ID is meaningless")):
+    if (
+        b"+" in exchange.command
+        and says(old, "Invalid stream ID")
+        and (exchange.name == "XREAD" or says(new, "ID is meaningless"))
+    ):
         return EQUAL

@@ -1,14 +1,11 @@
 """Compares the test outcomes that `outcomes.py` recorded on Redis and on Quorate.
 
-    compare.py DIR SUITE…    prints a table, and exits with 1 on any problem
-
 A rule in expected-failures.tsv or skipped.tsv that no longer matches any test is a problem too. Rules for all suites are only
 checked if `*` is among the arguments, which states that every suite was run.
 """
 
 import json
 import re
-import sys
 from pathlib import Path
 from typing import NamedTuple
 
@@ -64,7 +61,7 @@ class Suite:
         return f"{self.name:<14}{passed:>17}{passed - self.expected_failures - len(self.failed):>19}{self.expected_failures:>9}"
 
 
-def main(directory, *names):
+def check(directory, *names):
     suites = [Suite(directory, name) for name in names if name != "*"]
     problems = [problem for suite in suites for problem in suite.failed.values()]
     problems += [f"{suite.name}: no test passed on Redis" for suite in suites if not suite.passed]
@@ -72,10 +69,6 @@ def main(directory, *names):
     for line in EXPECTED_FAILURES + SKIPPED:
         if line.suite in names and line not in needed:
             problems.append(f"this line is no longer needed: {' | '.join(line)}")
-    print(*problems, "", f"{'suite':<14}{'passed on Redis':>17}{'passed on Quorate':>19}{'xfail':>9}", sep="\n")
+    print("", f"{'suite':<14}{'passed on Redis':>17}{'passed on Quorate':>19}{'xfail':>9}", sep="\n")
     print(*(suite.row() for suite in suites), sep="\n")
-    return 1 if problems else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    assert not problems, "\n".join(problems)

@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-
 from compare import read_rules
 
 

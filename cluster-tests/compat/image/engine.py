@@ -1,34 +1,42 @@
 """A stand-in for a container engine. Runs the services of a Compose file in the image's root file system, each in its own
 mount, process and network namespaces, connected by a bridge."""
+
 import itertools
 import json
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
-import time
 from pathlib import Path
 
-DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
+from support import ROOT
+from support.processes import run, wait_until
+
+DEPLOY = ROOT / "deploy"
 DEADLINE_SECONDS = 120
 # A field that is neither emulated nor irrelevant here must not be ignored silently.
-FIELDS = {"image", "command", "environment", "volumes", "healthcheck", "user", "read_only", "cap_drop", "tmpfs",
-          "build", "ports", "restart", "security_opt", "stop_grace_period", "ulimits"}
-
-
-def run(*command, **options):
-    result = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
-    assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
-    return result.stdout.strip()
+FIELDS = {
+    "image",
+    "command",
+    "environment",
+    "volumes",
+    "healthcheck",
+    "user",
+    "read_only",
+    "cap_drop",
+    "tmpfs",
+    "build",
+    "ports",
+    "restart",
+    "security_opt",
+    "stop_grace_period",
+    "ulimits",
+}
 
 
 def until(what, condition):
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.1)
+    wait_until(what, condition, DEADLINE_SECONDS, interval=0.1)
 
 
 def unescape(value):
@@ -45,21 +53,30 @@ class Engine:
         self.addresses, self.containers = {}, []
         run(DEPLOY / "image-root", binary, self.image)
         stage = (DEPLOY / "Containerfile").read_text().split("FROM scratch")[1]
-        instructions = lambda name: re.findall(f"^{name} (.*)$", stage, re.MULTILINE)
+
+        def instructions(name):
+            return re.findall(f"^{name} (.*)$", stage, re.MULTILINE)
+
         assert not instructions("USER"), "USER is not emulated"
         self.environment = dict(pair.split("=", 1) for line in instructions("ENV") for pair in shlex.split(line))
         self.entry_point, self.command = (json.loads(instructions(name)[0]) for name in ("ENTRYPOINT", "CMD"))
         self.working_directory = instructions("WORKDIR")[0]
         self.hosts = directory / "hosts"
         self.hosts.write_text("127.0.0.1 localhost\n")
-        for command in ("link set lo up", "link add services type bridge", "address add 10.9.0.1/24 dev services",
-                        "link set services up"):
+        for command in (
+            "link set lo up",
+            "link add services type bridge",
+            "address add 10.9.0.1/24 dev services",
+            "link set services up",
+        ):
             run("ip", *command.split())
 
     def address(self, name):
         """Returns a new address for the service, as for a container that is created again."""
         self.addresses[name] = f"10.9.0.{next(self.serials)}"
-        self.hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{ip} {host}\n" for host, ip in self.addresses.items()))
+        self.hosts.write_text(
+            "127.0.0.1 localhost\n" + "".join(f"{ip} {host}\n" for host, ip in self.addresses.items())
+        )
         return self.addresses[name]
 
     def volume(self, name, mount_point="/data"):
@@ -93,19 +110,34 @@ class Container:
         self.connect()
         command = service.get("command", engine.command)
         command = [unescape(word) for word in (shlex.split(command) if isinstance(command, str) else command)]
-        namespaces = ["nsenter", f"--net={self.network}", "unshare", "--mount", "--pid", "--fork", "--kill-child",
-                      f"--mount-proc={self.root}/proc"]
+        namespaces = [
+            "nsenter",
+            f"--net={self.network}",
+            "unshare",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            f"--mount-proc={self.root}/proc",
+        ]
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([*namespaces, *self.in_root(*engine.entry_point, *command)],
-                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [*namespaces, *self.in_root(*engine.entry_point, *command)],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
         engine.containers.append(self)
 
     def mount(self, engine, project):
         run("cp", "-al", engine.image, self.root)
         (self.root / "proc").mkdir()
         run("mount", "--bind", self.root, self.root)
-        mounts = [(engine.hosts, "/etc/hosts", "ro"), (Path("/dev/null"), "/dev/null", "rw"),
-                  (Path("/dev/urandom"), "/dev/urandom", "rw")]
+        mounts = [
+            (engine.hosts, "/etc/hosts", "ro"),
+            (Path("/dev/null"), "/dev/null", "rw"),
+            (Path("/dev/urandom"), "/dev/urandom", "rw"),
+        ]
         for volume in self.service.get("volumes", []):
             source, target, mode = (*volume.split(":"), "rw")[:3]
             source = project / source if source.startswith(".") else engine.volume(source, target)
@@ -126,24 +158,58 @@ class Container:
         self.network = self.root.with_name(f"net-{self.address}")
         self.network.touch()
         link = "veth" + self.address.rsplit(".", 1)[1]
-        run("unshare", f"--net={self.network}", "ip", "link", "add", "name", "eth0", "type", "veth", "peer", "name", link,
-            "netns", os.getpid())
+        run(
+            "unshare",
+            f"--net={self.network}",
+            "ip",
+            "link",
+            "add",
+            "name",
+            "eth0",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            link,
+            "netns",
+            os.getpid(),
+        )
         run("ip", "link", "set", link, "master", "services", "up")
-        for command in ("link set lo up", f"address add {self.address}/24 dev eth0", "link set eth0 up",
-                        "route add default via 10.9.0.1"):
+        for command in (
+            "link set lo up",
+            f"address add {self.address}/24 dev eth0",
+            "link set eth0 up",
+            "route add default via 10.9.0.1",
+        ):
             run("nsenter", f"--net={self.network}", "ip", *command.split())
 
     def in_root(self, *command):
         user, group = self.service.get("user", "0:0").split(":")
         privileges = ["--bounding-set=-all", "--no-new-privs"] if self.service.get("cap_drop") == ["ALL"] else []
-        return ["unshare", f"--root={self.root}", f"--wd={self.working_directory}", "/usr/bin/setpriv", *privileges,
-                f"--reuid={user}", f"--regid={group}", "--clear-groups", "/usr/bin/env", "-i",
-                *(f"{key}={value}" for key, value in self.environment.items()), *command]
+        return [
+            "unshare",
+            f"--root={self.root}",
+            f"--wd={self.working_directory}",
+            "/usr/bin/setpriv",
+            *privileges,
+            f"--reuid={user}",
+            f"--regid={group}",
+            "--clear-groups",
+            "/usr/bin/env",
+            "-i",
+            *(f"{key}={value}" for key, value in self.environment.items()),
+            *command,
+        ]
 
     def exec(self, *command):
         """Runs a command as `docker exec` does, but in the caller's process namespace."""
-        return subprocess.run(["nsenter", f"--net={self.network}", *self.in_root(*command)], capture_output=True, text=True,
-                              stdin=subprocess.DEVNULL, timeout=DEADLINE_SECONDS)
+        return subprocess.run(
+            ["nsenter", f"--net={self.network}", *self.in_root(*command)],
+            capture_output=True,
+            text=True,
+            stdin=subprocess.DEVNULL,
+            timeout=DEADLINE_SECONDS,
+        )
 
     def is_healthy(self):
         assert self.process.poll() is None, f"{self.name} has exited"
@@ -161,12 +227,3 @@ class Container:
     def stop(self):
         os.kill(self.server(), signal.SIGTERM)
         assert self.process.wait(DEADLINE_SECONDS) == 0, f"{self.name} did not stop cleanly"
-
-
-def missing_requirement():
-    for program in ("unshare", "nsenter", "ip", "dpkg-query", "redis-cli", "redis-server"):
-        if not shutil.which(program):
-            return f"{program} is not installed"
-    if os.geteuid() != 0 or subprocess.run(["unshare", "--net", "--mount", "--pid", "--fork", "true"]).returncode != 0:
-        return "this suite needs root, and the permission to create namespaces"
-    return None

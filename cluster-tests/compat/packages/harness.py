@@ -6,9 +6,10 @@ import json
 import re
 import socket
 import tempfile
-from dataclasses import dataclass
 
-HOST = "127.0.0.1"
+from support import HOST
+from support.resp import Connection
+
 # The limit on every single step of a scenario.
 STEP_SECONDS_MAX = 25
 # A lease or lock of this length outlasts any step, so its expiry never explains why a step succeeded.
@@ -27,7 +28,7 @@ scenario_ids = itertools.count(1)
 async def step(awaitable, description):
     try:
         return await asyncio.wait_for(awaitable, STEP_SECONDS_MAX)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         raise AssertionError(f"timed out after {STEP_SECONDS_MAX} s waiting for {description}") from None
 
 
@@ -43,45 +44,14 @@ def equal(actual, expected, description="the result"):
     assert actual == expected, f"{description}: expected {expected!r}, got {actual!r}"
 
 
-@dataclass(frozen=True)
-class Node:
-    http: int
-    resp: int
-    resp_cluster: int
-    pid: int
+async def pipeline(node, commands):
+    """Sends commands to a node, independently of the client under test."""
 
-    async def command(self, *arguments):
-        """Sends one command, independently of the client under test."""
-        [reply] = await self.pipeline([arguments])
-        return reply
+    def send():
+        with Connection(node.resp, text=True) as connection:
+            return connection.pipeline(commands)
 
-    async def pipeline(self, commands):
-        reader, writer = await asyncio.open_connection(HOST, self.resp)
-        writer.write(b"".join(map(encode_command, commands)))
-        try:
-            return [await step(read_reply(reader), command[0]) for command in commands]
-        finally:
-            writer.close()
-
-
-def encode_command(arguments):
-    encoded = [str(argument).encode() for argument in arguments]
-    return b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(item), item) for item in encoded)
-
-
-async def read_reply(reader):
-    line = (await reader.readline()).decode().rstrip()
-    kind, text = line[:1], line[1:]
-    if kind == "+":
-        return text
-    assert kind in (":", "$", "*"), f"the server replied {line!r}"
-    if kind == ":":
-        return int(text)
-    if text == "-1":
-        return None
-    if kind == "$":
-        return (await reader.readexactly(int(text) + 2))[:-2].decode()
-    return [await read_reply(reader) for _ in range(int(text))]
+    return await step(asyncio.to_thread(send), commands[0][0])
 
 
 class Proxy:
@@ -327,14 +297,17 @@ class Scenario:
         self.prefix = f"s{next(scenario_ids)}"
         self.key = self.name("key")
         self.tag = self.name("user:42")
-        # The first node is the one that the failover scenarios kill.
-        self.command = target.nodes[1].command
         self.loads = []
         self.blocked_loads = asyncio.Queue()
         self.loader = self.blocked_loads.put_nowait
         self.reusable = []
         self.disposable = []
         self.closed_ports = []
+
+    async def command(self, *arguments):
+        # The first node is the one that the failover scenarios kill.
+        [reply] = await pipeline(self.target.nodes[1], [arguments])
+        return reply
 
     def name(self, suffix):
         return f"{self.prefix}:{suffix}"

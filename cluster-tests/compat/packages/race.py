@@ -8,7 +8,7 @@ import random
 import sqlite3
 from contextlib import closing
 
-from harness import LONG_MS, equal
+from compat.packages.harness import LONG_MS, equal, pipeline
 
 ROWS = 2
 READERS_PER_ROW = 4
@@ -108,7 +108,7 @@ async def pipelined_renewals_do_not_undo_deletions(s):
 
     async def keep_renewing(tokens):
         while not deleted.is_set():
-            await s.target.nodes[0].pipeline([("CACHE.RENEW", key, token, LONG_MS) for key, token in tokens.items()])
+            await pipeline(s.target.nodes[0], [("CACHE.RENEW", key, token, LONG_MS) for key, token in tokens.items()])
 
     for batch in range(10):
         keys = [s.name(f"{batch}:{index}") for index in range(6)]

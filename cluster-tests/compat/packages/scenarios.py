@@ -7,7 +7,7 @@ completes it. Where time must pass, another caller waits until its deadline, whi
 import json
 import time
 
-from harness import LONG_MS, SHORT_MS, equal, until
+from compat.packages.harness import LONG_MS, SHORT_MS, equal, until
 
 SCENARIOS = []
 FAILOVER_SCENARIOS = []
@@ -27,7 +27,7 @@ def in_all_modes(function):
 
 def failover(function):
     """Runs the scenario in all modes. It gets a function that returns when the leader has been killed and replaced."""
-    FAILOVER_SCENARIOS.append((function, ["standalone", "cluster", "sentinel"]))
+    FAILOVER_SCENARIOS.append(function)
 
 
 async def all_return(calls, value):

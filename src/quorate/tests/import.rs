@@ -1,6 +1,6 @@
 //! `quorate import` from files and clusters: validation, `--dry-run`, `--skip-invalid`, and the outcome of a failure.
 //!
-//! Imports from a running Redis are tested by `cluster-tests/compat/import/scenarios.py`.
+//! Imports from a running Redis are tested by `cluster-tests/compat/migration/test_import.py`.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Two clusters that mirror each other, and mirrors to other destinations. `cluster-tests/compat/mirror` has a real Redis.
+//! Two clusters that mirror each other, and mirrors to other destinations. `cluster-tests/compat/migration` has a real Redis.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

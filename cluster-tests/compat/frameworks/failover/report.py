@@ -1,9 +1,7 @@
 """Prints what each client saw during each kind of fault.
 
-Usage: report.py FAULTS CLIENT…
-
-A line of FAULTS is `START END KIND NODE…`. Each client appends its events to a file of its name in EVENTS_DIR. Times are seconds
-since the epoch, and the id of an operation is the time at which it began.
+Each client appends its events to a file of its name in EVENTS_DIR. Times are seconds since the epoch, and the id of an
+operation is the time at which it began.
 
     TIME enqueued ID        the server acknowledged a job
     TIME done ID            a worker ran the job
@@ -22,9 +20,7 @@ The columns are:
 The row `surviving` combines the clients `node-N`, which are connected to one node each, for the faults that spared their node.
 """
 
-import os
 import re
-import sys
 from collections import Counter, defaultdict, namedtuple
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -70,10 +66,10 @@ def count_increments(events, row_at):
         value, failures = int(event.detail), 0
 
 
-def add_client(client, faults, rows):
-    lines = read_lines(Path(os.environ["EVENTS_DIR"], client))
+def add_client(directory, client, faults, rows):
+    lines = read_lines(directory / client)
     events = [Event(float(time), kind, float(id_), " ".join(detail)) for time, kind, id_, *detail in lines]
-    name, node = ("surviving", client.removeprefix("node-")) if client.startswith("node-") else (client, None)
+    name, node = ("surviving", client) if client.startswith("node-") else (client, None)
     faults = [(fault, Row() if node in fault.nodes else rows[name, fault.kind]) for fault in faults]
 
     def row_at(time):
@@ -91,17 +87,13 @@ def add_client(client, faults, rows):
                 row.pause_seconds = max(row.pause_seconds, later - earlier)
 
 
-def main(faults_path, *clients):
-    faults = [Fault(float(start), float(end), kind, nodes) for start, end, kind, *nodes in read_lines(faults_path)]
+def show(directory, faults, clients):
     rows = defaultdict(Row)
     for client in clients:
-        add_client(client, faults, rows)
+        add_client(directory, client, faults, rows)
     line = "{:10} {:16} {:>6} {:>5} {:>10} {:>9}  {}".format
     print(line("client", "fault", "errors", "lost", "duplicated", "pause", "most frequent error"))
     for (name, kind), row in rows.items():
         message = max(row.errors, key=row.errors.get, default="")
         pause = f"{row.pause_seconds * 1000:.0f} ms"
         print(line(name, kind, row.errors.total(), row.lost, row.duplicated, pause, message).rstrip())
-
-
-main(*sys.argv[1:])

@@ -4,8 +4,9 @@ import os
 from functools import partial
 
 import redis
-import tests
 from redis.client import PubSubWorkerThread
+
+import tests
 
 tests.Redis = partial(redis.Redis, port=int(os.environ["REDIS_PORT"]))
 

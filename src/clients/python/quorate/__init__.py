@@ -59,8 +59,12 @@ class Cache:
         return run(self._cache.get_or_load(key, _as_coroutine(loader), tags=tags, **options))
 
     def get_or_load_many(
-        self, keys: Iterable[str], loader: Callable[[list[str]], Mapping[str, T | None]], *,
-        tags: Tags | Callable[[str], Tags] = (), **options: Unpack[Options],
+        self,
+        keys: Iterable[str],
+        loader: Callable[[list[str]], Mapping[str, T | None]],
+        *,
+        tags: Tags | Callable[[str], Tags] = (),
+        **options: Unpack[Options],
     ) -> dict[str, T]:
         """Returns the values that exist. The loader receives the missing keys, and omits those that are absent."""
         return run(self._cache.get_or_load_many(keys, _as_coroutine(loader), tags=tags, **options))

@@ -59,8 +59,12 @@ class Cache:
         return cast(T, (await Read(self._runtime, settings, load, lambda _: tags).resolve({key: reply}))[key])
 
     async def get_or_load_many(
-        self, keys: Iterable[str], loader: Callable[[list[str]], Awaitable[Mapping[str, T | None]]], *,
-        tags: Tags | Callable[[str], Tags] = (), **options: Unpack[Options],
+        self,
+        keys: Iterable[str],
+        loader: Callable[[list[str]], Awaitable[Mapping[str, T | None]]],
+        *,
+        tags: Tags | Callable[[str], Tags] = (),
+        **options: Unpack[Options],
     ) -> dict[str, T]:
         keys = strings("key", keys)
         common = [] if callable(tags) else strings("tag", tags)

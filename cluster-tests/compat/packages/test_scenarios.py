@@ -1,0 +1,172 @@
+"""Runs the scenarios, the race and the measurement of hits for the clients of --clients, in the modes of --modes."""
+
+import asyncio
+import functools
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from compat.packages.harness import STEP_SECONDS_MAX, Origin, Scenario, Target
+from compat.packages.race import RACES, pipelined_renewals_do_not_undo_deletions
+from compat.packages.scenarios import FAILOVER_SCENARIOS, SCENARIOS
+from support import ROOT, TARGET
+from support.prerequisites import server_binary
+from support.processes import run, wait_until
+
+HERE = Path(__file__).parent
+HIT_COST_CALLS = 1_000
+# Each failover scenario of each target may block a thread with a command at the same time.
+THREADS_MAX = 64
+
+
+def modes_of(client, options):
+    return [mode for mode in options.modes if client != "rust" or mode == "standalone"]
+
+
+def pytest_generate_tests(metafunc):
+    options = metafunc.config.option
+    if "scenario" in metafunc.fixturenames:
+        used = [mode for mode in options.modes if any(mode in modes_of(client, options) for client in options.clients)]
+        cases = [(mode, scenario) for mode in used for scenario, modes in SCENARIOS if mode in modes]
+        metafunc.parametrize(("mode", "scenario"), cases)
+    if "client" in metafunc.fixturenames:
+        metafunc.parametrize("client", options.clients)
+
+
+def rust_driver():
+    if driver := os.environ.get("QUORATE_DRIVER"):
+        return ROOT / driver
+    # A driver is taken from beside the server only if the caller has built both.
+    beside = server_binary().parent / "examples/scenario_driver"
+    if os.environ.get("QUORATE_BIN") and beside.exists():
+        return beside
+    run("cargo", "build", "--locked", "--workspace", "--example", "scenario_driver", cwd=ROOT, timeout=None)
+    return TARGET / "debug/examples/scenario_driver"
+
+
+@pytest.fixture(scope="module")
+def loop():
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(THREADS_MAX))
+        yield runner
+
+
+@pytest.fixture(scope="module")
+def targets(request, options, cluster, loop):
+    """The targets by client and mode. A target starts its drivers when it needs them."""
+
+    def program_of(client):
+        if client == "rust":
+            return [rust_driver()]
+        installed = request.getfixturevalue("installed")
+        if client.startswith("redis-py"):
+            return [installed / "python/bin/python", HERE / "driver.py"]
+        return ["node", shutil.copy(HERE / "driver.mjs", installed / "node")]
+
+    origin = Origin()
+    loop.run(origin.start())
+    targets = {}
+    for client in options.clients:
+        program = program_of(client)
+        for mode in {"standalone", *options.modes}:
+            targets[client, mode] = Target(client, mode, program, cluster.nodes, origin)
+    yield targets
+    for target in targets.values():
+        loop.run(target.close())
+
+
+@pytest.fixture
+def selected(targets, options):
+    return [targets[client, mode] for client in options.clients for mode in modes_of(client, options)]
+
+
+async def perform(target, function, *arguments):
+    scenario = Scenario(target)
+    try:
+        result = await function(scenario, *arguments)
+    except Exception as error:
+        error.add_note(f"in {function.__name__} with {target}")
+        await scenario.close(passed=False)
+        raise
+    await scenario.close(passed=True)
+    if result:
+        print(f"{target}: {function.__name__}: {result}")
+
+
+async def finish_all(awaitables):
+    """Lets every scenario end before it reports the failures."""
+    assert awaitables, "no client supports the selected modes"
+    if errors := [error for error in await asyncio.gather(*awaitables, return_exceptions=True) if error]:
+        raise ExceptionGroup("scenarios failed", errors)
+
+
+def lead_all_groups(node):
+    for group in node.api("GET", "/v1/cluster")["groups"]:
+        node.make_leader(group["id"])
+
+
+def test_scenario(loop, selected, mode, scenario):
+    # The scenarios mostly wait, so the clients run concurrently.
+    loop.run(finish_all([perform(target, scenario) for target in selected if target.mode == mode]))
+
+
+def test_pipelined_renewals_do_not_undo_deletions(loop, selected):
+    loop.run(perform(selected[0], pipelined_renewals_do_not_undo_deletions))
+
+
+@pytest.mark.parametrize("race", RACES)
+def test_race(loop, targets, client, race):
+    loop.run(perform(targets[client, "standalone"], race))
+
+
+async def hit_cost(s):
+    a = await s.driver(ports=[s.target.port(s.target.nodes[0])])
+    s.loads_return({"id": 42, "name": "Ann", "teams": [1, 2, 3]})
+    await a.get(s.key)
+    cost = await a.send("hit_cost", key=s.key, count=HIT_COST_CALLS)
+    return f"GET {cost['get_us']:.0f} µs, hit {cost['hit_us']:.0f} µs, ratio {cost['hit_us'] / cost['get_us']:.2f}"
+
+
+def test_hit_cost(loop, cluster, targets, client):
+    """Only reports the times, because they depend on the machine."""
+    # Hits are measured on the leader, where a GET is cheapest and the client's overhead shows most.
+    lead_all_groups(cluster.node(1))
+    loop.run(perform(targets[client, "standalone"], hit_cost))
+
+
+def replace_leader(cluster):
+    def has_new_leaders():
+        return all(group["leader"] not in (None, 1) for group in cluster.node(2).api("GET", "/v1/cluster")["groups"])
+
+    lead_all_groups(cluster.node(1))
+    cluster.node(1).kill()
+    wait_until("all groups have new leaders", has_new_leaders, STEP_SECONDS_MAX)
+
+
+async def fail_over(cluster, targets):
+    """Brings every failover scenario to the point at which it needs the kill, so that one kill serves all."""
+    killed = asyncio.Event()
+
+    async def kill_leader(ready):
+        ready.set_result(None)
+        await killed.wait()
+
+    tasks = []
+    for target in targets:
+        await target.close()
+        for function in FAILOVER_SCENARIOS:
+            ready = asyncio.get_running_loop().create_future()
+            tasks.append(asyncio.create_task(perform(target, function, functools.partial(kill_leader, ready))))
+            await asyncio.wait([ready, tasks[-1]], return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.to_thread(replace_leader, cluster)
+    killed.set()
+    await finish_all(tasks)
+
+
+def test_failover(loop, cluster, selected):
+    """This test comes last, because it kills node 1."""
+    lead_all_groups(cluster.node(1))
+    loop.run(fail_over(cluster, selected))

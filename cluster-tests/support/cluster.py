@@ -1,0 +1,185 @@
+"""Clusters of real nodes, reference servers, and the testbed that owns their files and processes."""
+
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+from support import HOST
+from support.prerequisites import redis_server, server_binary
+from support.processes import WAIT_SECONDS_MAX, Process, free_port, is_listening, run
+from support.resp import Connection, ReplyError
+
+DATA_GROUPS = int(os.environ.get("DATA_GROUPS", 3))
+MEMORY = "/dev/shm"
+MEMORY_FREE_BYTES_MIN = 4 << 30
+
+
+def memory_is_usable():
+    if "TMPDIR" in os.environ or not os.access(MEMORY, os.W_OK):
+        return False
+    return shutil.disk_usage(MEMORY).free > MEMORY_FREE_BYTES_MIN and not os.statvfs(MEMORY).f_flag & os.ST_NOEXEC
+
+
+class Testbed(contextlib.ExitStack):
+    """A temporary directory and the processes that use it. It prefers memory, because a shared disk can stall."""
+
+    __test__ = False
+
+    def __init__(self, on_disk=False):
+        super().__init__()
+        parent = MEMORY if not on_disk and memory_is_usable() else None
+        self.directory = Path(tempfile.mkdtemp(prefix="quorate-", dir=parent))
+        self.callback(shutil.rmtree, self.directory, ignore_errors=True)
+        self.processes = []
+
+    def start(self, name, *command, **options):
+        return Process(self, name, *command, **options).start()
+
+
+class Redis(Process):
+    """A Redis, or the server that REDIS_SERVER names. It saves only on request."""
+
+    def __init__(self, testbed, *flags, env=None):
+        self.resp = free_port()
+        self.data = testbed.directory / f"redis-{self.resp}"
+        self.data.mkdir()
+        self.dump = self.data / "dump.rdb"
+        flags = ["--port", self.resp, "--bind", HOST, "-::1", "--save", "", "--dir", self.data, *flags]
+        super().__init__(testbed, self.data.name, redis_server(), *flags, env=env)
+
+    def start(self):
+        super().start()
+        self.wait_until("is ready", self.is_ready)
+        return self
+
+    def is_ready(self):
+        if not is_listening(self.resp):
+            return False
+        with Connection(self.resp) as connection:
+            [reply] = connection.pipeline_exact([["PING"]])
+        return not reply.startswith("-LOADING")
+
+
+class Node(Process):
+    """`http`, `peer`, `resp` and `resp_cluster` are its ports. Changes to `command` and `env` apply at its next start."""
+
+    def __init__(self, cluster, number):
+        name = f"{cluster.name}-{number}"
+        self.cluster = cluster
+        self.id = number
+        self.data = cluster.testbed.directory / name
+        self.http, self.peer, self.resp, self.resp_cluster = (free_port() for _ in range(4))
+        self.endpoint = f"{HOST}:{self.http}"
+        self.url = f"{'https' if cluster.tls else 'http'}://{self.endpoint}"
+        command = [cluster.binary, "serve", "--id", number, "--data-dir", self.data, "--http", self.endpoint]
+        command += ["--peer", f"{HOST}:{self.peer}", "--resp", f"{HOST}:{self.resp}"]
+        command += ["--resp-cluster", f"{HOST}:{self.resp_cluster}"]
+        super().__init__(cluster.testbed, name, *command, env={"QUORATE_SHUTDOWN_DELAY": 0})
+
+    def request(self, method, path, body=None):
+        """Sends an HTTP request. Returns the status and the body, decoded if it is JSON."""
+        if self.cluster.tls:
+            connection = http.client.HTTPSConnection(
+                self.endpoint, timeout=self.cluster.timeout_s, context=self.cluster.tls
+            )
+        else:
+            connection = http.client.HTTPConnection(self.endpoint, timeout=self.cluster.timeout_s)
+        with contextlib.closing(connection):
+            connection.request(
+                method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"}
+            )
+            response = connection.getresponse()
+            data = response.read()
+        return response.status, json.loads(data) if "json" in response.getheader("Content-Type", "") else data
+
+    def api(self, method, path, body=None):
+        """Returns the body of a successful response, or raises `ReplyError`."""
+        status, reply = self.request(method, path, body)
+        if status >= 300:
+            raise ReplyError(f"{method} {path}: {status} {reply!s:.300}")
+        return reply
+
+    def await_success(self, method, path, body=None):
+        self.wait_until(
+            f"accepts {method} {path}", lambda: self.api(method, path, body) is not None, self.cluster.timeout_s
+        )
+
+    def await_ready(self):
+        self.await_success("GET", "/readyz")
+
+    def restart(self):
+        """Starts a killed or stopped node, and waits until it is ready."""
+        self.start().await_ready()
+
+    def replica(self, group):
+        return self.api("GET", f"/v1/cluster/groups/{group}?local=true")
+
+    def make_leader(self, group):
+        # A transfer is refused until the node has caught up with the leader.
+        def leads():
+            self.api("PUT", f"/v1/cluster/groups/{group}/leader", {"node": self.id})
+            return self.replica(group)["leader"] == self.id
+
+        self.wait_until(f"leads group {group}", leads, self.cluster.timeout_s)
+
+    def cli(self, *arguments, **options):
+        """Runs the command line against this node. The options are those of `run`."""
+        return run(self.cluster.binary, "--endpoint", self.url, "--timeout", "60s", *arguments, **options)
+
+
+class Cluster:
+    """Nodes on loopback. Rebalancing is off by default, so that leaders stay where a test puts them."""
+
+    def __init__(
+        self,
+        testbed,
+        *,
+        size=3,
+        groups=DATA_GROUPS,
+        flags=(),
+        rebalance=False,
+        name="node",
+        binary=None,
+        tls=None,
+        timeout_s=WAIT_SECONDS_MAX,
+    ):
+        self.testbed = testbed
+        self.name = name
+        self.binary = binary or server_binary()
+        self.tls = tls
+        self.timeout_s = timeout_s
+        self.nodes = [Node(self, number) for number in range(1, size + 1)]
+        self.seeds = ",".join(f"{HOST}:{node.peer}" for node in self.nodes)
+        for node in self.nodes:
+            node.command += ["--seeds", self.seeds, "--bootstrap-expect", size, "--groups", groups]
+            node.command += ["--rebalance", "yes" if rebalance else "no", *flags]
+
+    def start(self):
+        """Starts the nodes that are not running, and waits until all are ready."""
+        for node in self.nodes:
+            if not node.is_running():
+                node.start()
+        self.await_ready()
+        return self
+
+    def await_ready(self):
+        for node in self.nodes:
+            node.await_ready()
+
+    def node(self, number):
+        return self.nodes[number - 1]
+
+    def join(self):
+        """Starts another node, and waits until it has joined."""
+        node = Node(self, len(self.nodes) + 1)
+        node.command += ["--seeds", self.seeds]
+        self.nodes.append(node)
+        node.restart()
+        return node
+
+    def disable_eviction(self):
+        self.node(1).await_success("PUT", "/v1/namespaces/default", {"eviction": "none"})
