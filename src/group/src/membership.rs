@@ -235,6 +235,10 @@ impl Members {
                 majority(&voters),
             )));
         }
+        if remaining.is_empty() {
+            let detail = format!("node {node} is the last voter of group {}", self.id);
+            return Err(ChangeError::WouldLoseQuorum(detail));
+        }
         if healthy_remaining < majority(&remaining) {
             return Err(ChangeError::WouldLoseQuorum(format!(
                 "without node {node}, group {} would have {} voters, {healthy_remaining} of them healthy, and needs {} for a quorum",
