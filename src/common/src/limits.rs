@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// The default of `--request-timeout`, and the timeout of the requests that a node makes for itself.
+pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The longest request timeout that a client or an operator may choose.
+pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Maximum length of a read-through loader's URL, in bytes.
 pub const LOADER_URL_BYTES_MAX: usize = 1024;
 /// How long a loader may take for a key unless its settings say otherwise.

@@ -53,7 +53,7 @@ impl KeyRequest {
     /// Parses and authorises a key request.
     pub(crate) fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
         let query = Query::parse(parts.uri.query())?;
-        let deadline = query.deadline()?;
+        let deadline = query.deadline(node.request_timeout())?;
         let data_path = key_path::parse_request(parts)?;
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
         let caller = auth::caller(&parts.extensions)?;

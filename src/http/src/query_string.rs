@@ -6,7 +6,6 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::config::units::strict_duration;
 use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::Instant;
 
 use crate::key_path;
@@ -59,8 +58,9 @@ impl Query {
         self.get(name).map(parse).transpose()
     }
 
-    pub(crate) fn deadline(&self) -> Result<Instant> {
-        Ok(Instant::now() + self.wait("timeout")?.unwrap_or(REQUEST_TIMEOUT_DEFAULT))
+    /// Returns the end of the `timeout` parameter, or else of `default`.
+    pub(crate) fn deadline(&self, default: Duration) -> Result<Instant> {
+        Ok(Instant::now() + self.wait("timeout")?.unwrap_or(default))
     }
 
     pub(crate) fn wait(&self, name: &str) -> Result<Option<Duration>> {
@@ -139,8 +139,11 @@ mod tests {
         assert!(parse("consistency=local&max_staleness=200").unwrap().freshness().is_err());
         assert!(parse("local=yes").unwrap().flag("local").is_err());
         for timeout in ["0s", "61s", "5", "-1s"] {
-            assert!(parse(&format!("timeout={timeout}")).unwrap().deadline().is_err(), "{timeout}");
+            assert!(
+                parse(&format!("timeout={timeout}")).unwrap().deadline(Duration::ZERO).is_err(),
+                "{timeout}"
+            );
         }
-        assert!(parse("timeout=60s").unwrap().deadline().is_ok());
+        assert!(parse("timeout=60s").unwrap().deadline(Duration::ZERO).is_ok());
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum timeout that a client may request.
-pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub use quorate_common::limits::REQUEST_TIMEOUT_MAX;
+
 /// Largest frame between peers, in bytes.
 pub const FRAME_BYTES_MAX: usize = 80 << 20;
 /// Maximum bytes queued for one peer on one lane. Further messages are refused and not sent.

@@ -90,6 +90,11 @@ impl Node {
         self.inner.storage.config()
     }
 
+    /// Returns how long a client's request may take, unless it states its own timeout.
+    pub fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.inner.storage.own_config.request_timeout)
+    }
+
     /// Returns the scheme of the node's HTTP API: `http` or `https`.
     pub fn http_scheme(&self) -> &'static str {
         if self.inner.security.clients().is_some() { "https" } else { "http" }

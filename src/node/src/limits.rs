@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+pub use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 pub use quorate_group::limits::READ_ATTEMPT_MAX;
 
 pub use quorate_group::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 
-/// How long a request may take unless the client says otherwise.
-pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// How long a settings change waits to take effect on the node that made it.
 pub const METADATA_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of named namespaces created over the lifetime of a cluster.

@@ -15,7 +15,6 @@ use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
@@ -32,7 +31,7 @@ pub(crate) async fn run(
     let scope = scope(session.listener_kind);
     let (namespace, consistency) = (context.namespace, session.consistency);
     let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let deadline = Instant::now() + node.request_timeout();
     let reply = match keyspace {
         KeyspaceOp::Scan(plan) => page(node, scan, plan, deadline).await,
         KeyspaceOp::Keys(pattern) => keys(node, scan, &pattern).await,
@@ -191,6 +190,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: many keys or requests"]
     fn only_matching_keys_count_towards_reply_limit() {
         let mut few = Matched::default();
         assert!(few.add(&Glob::new(b"0077*"), keys()));

@@ -24,7 +24,6 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
@@ -104,7 +103,7 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
     }
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let reads = keys.iter().map(read).collect();
-    let found = call.node.read_many(reads, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+    let found = call.node.read_many(reads, Instant::now() + call.node.request_timeout()).await;
     let mut failed = Ok(());
     for (key, found) in keys.into_iter().zip(found) {
         // A pipelining client may continue without reading this reply, so a key that could not be read counts
@@ -398,7 +397,7 @@ async fn apply(
         if is_tracking { txn.commands.iter().map(first_key).collect() } else { Vec::new() };
     check_slots(call.session, &txn)?;
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let deadline = Instant::now() + call.node.request_timeout();
     let (done, publication) = commit_order::write(call.node, txn, None, None, has_messages, deadline).await?;
     match done.reply {
         Reply::Many(replies) => {

@@ -5,7 +5,6 @@ use quorate_commands::commands::cache::fill_reply;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_common::error::Result;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{FillLease, FillOptions, LockAcquisition, LockResult, ReadOk};
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;
@@ -16,14 +15,14 @@ pub(crate) async fn run(node: &ClusterNode, plan: WaitPlan, found: Option<ReadOk
         WaitPlan::Lock(AcquireLock { key, owner, ttl_ms }, wait) => {
             let wait_until = Instant::now() + wait;
             let request = LockAcquisition { key, owner, ttl_ms, wait_until };
-            Ok(match node.locks().acquire(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await? {
+            Ok(match node.locks().acquire(&request, wait_until + node.request_timeout()).await? {
                 LockResult::Acquired(lock) => Value::count(lock.fence),
                 LockResult::Busy(_) => Value::Null,
             })
         }
         WaitPlan::Fill(FillPlan { key, lease_ttl, wait, refresh }) => {
             let options = FillOptions { lease_ttl, wait_until: Instant::now() + wait, refresh };
-            let deadline = options.wait_until + REQUEST_TIMEOUT_DEFAULT;
+            let deadline = options.wait_until + node.request_timeout();
             let (found, lease) =
                 node.fill_leases().fill_unless_fresh("", &key, found, options, deadline).await?;
             let token = match lease {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::routing::Requests;
 use quorate_node::storage::Storage;
@@ -34,13 +34,13 @@ impl Availability {
 
     /// Background task that checks the availability. It sends nothing while a local replica has a working leader.
     pub(crate) async fn run(self: Arc<Self>) {
+        let request_timeout = Duration::from_millis(self.storage.own_config.request_timeout);
         let mut failing_since = None;
         loop {
             let started = Instant::now();
             let serves = self.serves_a_local_group() || self.reaches_a_leader().await;
             failing_since = (!serves).then(|| failing_since.unwrap_or(started));
-            let is_unavailable =
-                failing_since.is_some_and(|since| since.elapsed() >= REQUEST_TIMEOUT_DEFAULT);
+            let is_unavailable = failing_since.is_some_and(|since| since.elapsed() >= request_timeout);
             self.is_unavailable.store(is_unavailable, Ordering::Relaxed);
             sleep(AVAILABILITY_CHECK_INTERVAL).await;
         }

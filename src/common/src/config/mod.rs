@@ -23,6 +23,7 @@ pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use tls::TlsFiles;
 
+use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::namespace::{EvictionPolicy, KeyspaceEventFlags};
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
@@ -165,6 +166,8 @@ pub struct Config {
     pub snapshot_rate: u64,
     /// The time between two comparisons of all replicas, in ms. 0 disables them.
     pub verify_interval: u64,
+    /// How long a client's request may take, in ms, unless it states its own timeout.
+    pub request_timeout: u64,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -243,6 +246,7 @@ impl Default for Config {
             snapshot_interval: 600,
             snapshot_rate: 1 << 30,
             verify_interval: 86_400_000,
+            request_timeout: REQUEST_TIMEOUT_DEFAULT.as_millis() as u64,
             heartbeat: 50,
             election_min: 250,
             election_max: 500,

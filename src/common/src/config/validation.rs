@@ -7,7 +7,7 @@ use quorate_base::limits::{GROUPS_MAX, REPLICAS_MAX, VALUE_BYTES_CEILING};
 
 use super::Config;
 use super::units::{format_duration, format_size};
-use crate::limits::{NODES_MAX, SYNC_WITHIN_MS_MAX};
+use crate::limits::{NODES_MAX, REQUEST_TIMEOUT_MAX, SYNC_WITHIN_MS_MAX};
 
 /// The smallest segment of the log, in bytes.
 pub const LOG_SEGMENT_MIN: u64 = 1 << 20;
@@ -139,6 +139,7 @@ fn intended_size(number: u64, range: &RangeInclusive<u64>, typical: u64) -> Opti
 fn check_timing(config: &Config, errors: &mut Vec<String>) {
     let (heartbeat, shortest, longest) = (config.heartbeat, config.election_min, config.election_max);
     let durations = [
+        ("--request-timeout", config.request_timeout, SECOND..=REQUEST_TIMEOUT_MAX.as_millis() as u64),
         ("--heartbeat", heartbeat, 1..=10 * SECOND),
         ("--election-min", shortest, HEARTBEATS_PER_ELECTION_MIN..=MINUTE),
         ("--election-max", longest, HEARTBEATS_PER_ELECTION_MIN..=2 * MINUTE),
@@ -211,6 +212,7 @@ mod tests {
         assert!(problem(|c| c.snapshot_log = 0).starts_with("--snapshot-log"));
         assert!(problem(|c| c.snapshot_interval = 0).starts_with("--snapshot-interval"));
         assert!(problem(|c| c.sync_within = 1001).starts_with("--sync-within"));
+        assert!(problem(|c| c.request_timeout = 60_001).starts_with("--request-timeout"));
         assert!(problem(|c| c.heartbeat = 0).starts_with("--heartbeat"));
         assert!(problem(|c| c.heartbeat = 84).starts_with("--election-min (250ms) must be at least 3 times"));
         assert!(problem(|c| c.election_max = 250).starts_with("--election-min (250ms) must be below"));

@@ -47,7 +47,7 @@ pub(crate) struct ImportedView {
 /// Streams a backup. If the request body is the header of a full backup, the backup is incremental.
 pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query())?.deadline()?;
+    let deadline = Query::parse(parts.uri.query())?.deadline(app.node.request_timeout())?;
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let since: Option<BackupHead> = if text.is_empty() { None } else { Some(request_body::object(&text)?) };
     let backup = app.node.backups().start(since, deadline).await?;
@@ -58,21 +58,21 @@ pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    Query::parse(request.uri().query())?.deadline()?;
+    Query::parse(request.uri().query())?.deadline(app.node.request_timeout())?;
     let schedule = app.node.backups().schedule();
     let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
     json(&schedule.ok_or_else(none)?)
 }
 
 pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let schedule: BackupSchedule = request_body::read_object(&app, request, admin.deadline).await?;
     let schedule = admin.with_deadline(app.node.backups().set_schedule(Some(schedule))).await?;
     json(&schedule)
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     admin.with_deadline(app.node.backups().set_schedule(None)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -110,7 +110,7 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
 
 /// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary arguments.
 pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
     let caller = auth::caller(request.extensions())?;
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, admin.deadline).await?;

@@ -71,7 +71,7 @@ struct Results {
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline()?;
+    let deadline = query.deadline(app.node.request_timeout())?;
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;

@@ -75,13 +75,13 @@ pub(crate) struct Events {
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     json(&admin.with_deadline(app.node.status().cluster()).await?)
 }
 
 pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri)?;
+    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let InitBody { peers } = if text.is_empty() { InitBody::default() } else { request_body::object(&text)? };
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
@@ -91,7 +91,7 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let parse = |text: &str| {
         let detail = || format!("replication_factor must be a positive integer, got {text:?}");
         text.parse().map_err(|_| bad_request(detail()))
@@ -101,30 +101,30 @@ pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -
 }
 
 pub(crate) async fn configure_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let settings = request_body::read_object(&app, request, admin.deadline).await?;
     json(&admin.with_deadline(app.node.rebalancer().configure(settings)).await?)
 }
 
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let parse =
         |text: &str| text.parse().map_err(|_| bad_request(format!("node must be a node id, got {text:?}")));
     json(&app.node.history().last_hour(admin.query.get("node").map(parse).transpose()?)?)
 }
 
 pub(crate) async fn events(State(app): State<AppState>, request: Request) -> ApiResult {
-    AdminRequest::parse(request.uri())?;
+    AdminRequest::parse(&app.node, request.uri())?;
     json(&Events { events: app.node.events().recent().await })
 }
 
 pub(crate) async fn settings(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     json(&admin.with_deadline(app.node.settings().show()).await?)
 }
 
 pub(crate) async fn change_settings(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let request_body::UniqueFields(changes) =
         request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused)).await?;
@@ -132,24 +132,24 @@ pub(crate) async fn change_settings(State(app): State<AppState>, request: Reques
 }
 
 pub(crate) async fn verify(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let operation = admin.with_deadline(app.node.consistency_checks().start()).await?;
     admin.operation_response(&app.node, operation).await
 }
 
 pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     json(&Nodes { nodes: admin.with_deadline(app.node.status().nodes()).await? })
 }
 
 pub(crate) async fn node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
     json(&admin.with_deadline(app.node.status().node(node)).await?)
 }
 
 pub(crate) async fn add_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let AddNodeBody { id, http, peer, zone } =
         request_body::read_object(&app, request, admin.deadline).await?;
     let spec = NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None };
@@ -157,7 +157,7 @@ pub(crate) async fn add_node(State(app): State<AppState>, request: Request) -> A
 }
 
 pub(crate) async fn drain_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
     let DrainBody { drained } = request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().drain_node(node, drained)).await?;
@@ -165,7 +165,7 @@ pub(crate) async fn drain_node(State(app): State<AppState>, request: Request) ->
 }
 
 pub(crate) async fn remove_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
     let operation = admin.with_deadline(app.node.membership().remove_node(node)).await?;
     admin.operation_response(&app.node, operation).await

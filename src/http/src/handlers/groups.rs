@@ -101,13 +101,13 @@ pub(crate) struct SnapshotTaken {
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })
 }
 
 pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri)?;
+    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let AddGroupsBody { count } =
         if text.is_empty() { AddGroupsBody { count: one() } } else { request_body::object(&text)? };
@@ -116,19 +116,19 @@ pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) ->
 }
 
 pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let operation = admin.with_deadline(app.node.migration().remove_group(group(request.uri())?)).await?;
     admin.operation_response(&app.node, operation).await
 }
 
 pub(crate) async fn merge_groups(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let operation = admin.with_deadline(app.node.migration().merge_groups()).await?;
     admin.operation_response(&app.node, operation).await
 }
 
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let MoveSlotsBody { first, last, to } = request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().check_slot_move((first, last), to)).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
@@ -136,14 +136,14 @@ pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) ->
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
     let group = group(request.uri())?;
     json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }
 
 pub(crate) async fn voters(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     let view = admin.with_deadline(app.node.status().group(group, false, false)).await?;
     let GroupSummary { leader, voters, learners, placement, .. } = view.summary;
@@ -151,7 +151,7 @@ pub(crate) async fn voters(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn place_automatically(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     admin.with_deadline(app.node.membership().place_automatically(group)).await?;
     json(&PlacementChanged { group, placement: PlacementMode::Automatic })
@@ -174,7 +174,7 @@ pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request
 }
 
 pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     let NodeBody { node: leader } = request_body::read_object(&app, request, admin.deadline).await?;
     app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
@@ -182,21 +182,21 @@ pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Reques
 }
 
 pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     let last_index = app.node.snapshot(group, admin.deadline).await?;
     Ok(Json(SnapshotTaken { group, last_index }).into_response())
 }
 
 async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     let NodeBody { node } = request_body::read_object(app, request, admin.deadline).await?;
     start(app, &admin, group, change(node)).await
 }
 
 async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let group = group(request.uri())?;
     let node = node_id(request.uri(), NODE_SEGMENT)?;
     start(app, &admin, group, change(node)).await

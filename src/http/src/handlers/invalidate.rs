@@ -43,7 +43,7 @@ pub(crate) struct InvalidatedBody {
 }
 
 pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
-    let deadline = Query::parse(request.uri().query())?.deadline()?;
+    let deadline = Query::parse(request.uri().query())?.deadline(app.node.request_timeout())?;
     let caller = auth::caller(request.extensions())?;
     let InvalidateBody { ns, tags, prefix } = request_body::read_object(&app, request, deadline).await?;
     let namespace = app.node.namespace(&ns)?;

@@ -11,13 +11,13 @@ use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
 
 pub(crate) async fn hot_keys(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let top = top(&admin)?;
     json(&admin.with_deadline(app.node.key_reports().hot_keys(top)).await?)
 }
 
 pub(crate) async fn big_keys(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let top = top(&admin)?;
     json(&app.node.key_reports().big_keys(top, admin.deadline).await?)
 }

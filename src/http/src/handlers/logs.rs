@@ -31,15 +31,15 @@ pub(crate) struct LogFilterChanged {
     before: String,
 }
 
-pub(crate) async fn show_filter(request: Request) -> ApiResult {
-    AdminRequest::parse(request.uri())?;
+pub(crate) async fn show_filter(State(app): State<AppState>, request: Request) -> ApiResult {
+    AdminRequest::parse(&app.node, request.uri())?;
     let filter = log_filter::filter().map_err(filter_error)?;
     json(&LogView { filter })
 }
 
 pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri)?;
+    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
     let text =
         request_body::read_json(&parts.headers, body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
     let LogView { filter } = request_body::object(&text)?;
@@ -80,7 +80,7 @@ pub(crate) struct ClusterSlowView {
 }
 
 pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> ApiResult {
-    AdminRequest::parse(request.uri())?;
+    AdminRequest::parse(&app.node, request.uri())?;
     let caller = auth::caller(request.extensions())?;
     let log = app.node.slow_log();
     let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
@@ -89,7 +89,7 @@ pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> 
 
 pub(crate) async fn show_cluster_slow(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    AdminRequest::parse(&parts.uri)?;
+    AdminRequest::parse(&app.node, &parts.uri)?;
     let caller = auth::caller(&parts.extensions)?;
     let (requests, unreachable) = app.node.cluster_slow_log().await?;
     json(&ClusterSlowView { slow: entries_for(&caller, requests), unreachable })

@@ -147,7 +147,7 @@ pub(crate) fn parse_namespace_request(
 ) -> Result<(String, Query, Instant)> {
     let name = namespace_name(request)?;
     let query = Query::parse(request.uri().query())?;
-    let deadline = query.deadline()?;
+    let deadline = query.deadline(app.node.request_timeout())?;
     let caller = auth::caller(request.extensions())?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     caller.check_prefix(if access.writes { "restore" } else { "dump" }, access, namespace, b"")?;

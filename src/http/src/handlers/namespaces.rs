@@ -39,13 +39,13 @@ struct ChangeRequest {
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     json(&Namespaces { namespaces })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(request.uri())?, namespace_name(&request)?);
+    let (admin, name) = (AdminRequest::parse(&app.node, request.uri())?, namespace_name(&request)?);
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
@@ -68,7 +68,7 @@ async fn configure(
     combine: fn(&NamespaceSettings, &Map<String, Value>) -> Value,
 ) -> ApiResult {
     let name = namespace_name(&request)?;
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
     let settings: Map<String, Value> = settings.0.into_iter().collect();
     if let Some(bytes @ ..MEMORY_QUOTA_MIN) = settings.get("memory_max_bytes").and_then(Value::as_u64) {
@@ -86,7 +86,7 @@ async fn configure(
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(request.uri())?, namespace_name(&request)?);
+    let (admin, name) = (AdminRequest::parse(&app.node, request.uri())?, namespace_name(&request)?);
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     json(&NamespaceDeleted { deleted: true, name })
 }

@@ -38,10 +38,10 @@ pub(crate) struct Operations {
 
 impl AdminRequest {
     /// Parses the query.
-    pub(crate) fn parse(uri: &Uri) -> Result<Self> {
+    pub(crate) fn parse(node: &ClusterNode, uri: &Uri) -> Result<Self> {
         let query = Query::parse(uri.query())?;
         query.wait("wait")?;
-        let deadline = query.deadline()?;
+        let deadline = query.deadline(node.request_timeout())?;
         Ok(Self { query, deadline })
     }
 
@@ -109,18 +109,18 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
     json(&admin.with_deadline(app.node.operations().get(&id)).await?)
 }
 
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let id = operation_id(request.uri())?;
     json(&admin.with_deadline(app.node.operations().cancel(&id)).await?)
 }

@@ -44,7 +44,7 @@ async fn execute(
 ) -> Result<Vec<Value>> {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline()?;
+    let deadline = query.deadline(app.node.request_timeout())?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;

@@ -35,7 +35,7 @@ struct ScanBody<'a> {
 
 pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiResult {
     let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline()?;
+    let deadline = query.deadline(app.node.request_timeout())?;
     let (consistency, _) = query.freshness()?;
     let scan = Scan {
         namespace: app.node.namespace(namespace)?,

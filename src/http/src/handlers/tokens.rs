@@ -59,20 +59,20 @@ pub(crate) struct TokenDeleted {
 }
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let users = admin.with_deadline(app.node.users().list()).await?;
     json(&Tokens { tokens: users.stored().map(view).collect() })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, id) = (AdminRequest::parse(request.uri())?, id(&request)?);
+    let (admin, id) = (AdminRequest::parse(&app.node, request.uri())?, id(&request)?);
     let users = admin.with_deadline(app.node.users().list()).await?;
     let token = users.stored().find(|user| id_of(user) == id).ok_or_else(unknown)?;
     json(&view(token))
 }
 
 pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri())?;
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
     let caller = auth::caller(request.extensions())?;
     let TokenBody { name, allow, expires_in_ms, operations_per_second } =
         request_body::read_object(&app, request, admin.deadline).await?;
@@ -84,7 +84,7 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, id) = (AdminRequest::parse(request.uri())?, id(&request)?);
+    let (admin, id) = (AdminRequest::parse(&app.node, request.uri())?, id(&request)?);
     let caller = auth::caller(request.extensions())?;
     if admin.with_deadline(app.node.users().delete(&caller, |user| id_of(user) == id)).await? == 0 {
         return Err(unknown().into());

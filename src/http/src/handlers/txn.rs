@@ -65,7 +65,7 @@ struct TxnResponse {
 pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline()?;
+    let deadline = query.deadline(app.node.request_timeout())?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;

@@ -159,7 +159,13 @@ fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
         values: query.get("values").is_none() || query.flag("values")?,
         progress_every: query.wait("progress")?.unwrap_or(WATCH_PROGRESS_DEFAULT).max(PROGRESS_MIN),
     };
-    Ok(WatchRequest { namespace, watch, cursor, duration: query.wait("for")?, deadline: query.deadline()? })
+    Ok(WatchRequest {
+        namespace,
+        watch,
+        cursor,
+        duration: query.wait("for")?,
+        deadline: query.deadline(node.request_timeout())?,
+    })
 }
 
 fn bad_request(detail: &str) -> Error {

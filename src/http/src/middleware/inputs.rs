@@ -13,6 +13,7 @@ use axum::http::HeaderMap;
 use axum::middleware::Next;
 use hyper::body::Body as _;
 use quorate_common::error::{ErrorKind, Result};
+use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 
 use super::auth::is_read;
 use crate::limits::EMPTY_BODY_BYTES_MAX;
@@ -87,7 +88,7 @@ impl Inputs {
 
     /// Checks that a body has no content. Many clients send `{}` with a `POST` that has no arguments.
     async fn check_empty(&self, body: Body, query: &Query) -> Result<()> {
-        match request_body::read(body, EMPTY_BODY_BYTES_MAX, query.deadline()?).await {
+        match request_body::read(body, EMPTY_BODY_BYTES_MAX, query.deadline(REQUEST_TIMEOUT_DEFAULT)?).await {
             Ok(text) if matches!(text.trim_ascii(), b"" | b"{}") => Ok(()),
             Err(error) if error.kind != ErrorKind::TooLarge => Err(error),
             _ if self.accepts_header("if-match") => Err(bad_request(

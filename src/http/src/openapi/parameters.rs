@@ -53,7 +53,7 @@ const PATH_PARAMETERS: [Parameter; 6] = [
 ];
 
 pub(super) const TIMEOUT: Parameter =
-    query("timeout", "Request timeout, at most 60s (default 5s)", wait_duration);
+    query("timeout", "Request timeout, at most 60s (default: --request-timeout, 5s)", wait_duration);
 pub(super) const WAIT: Parameter = query(
     "wait",
     "How long to wait, at most 60s, for the operation to finish, the lock to be released, or another \

@@ -34,7 +34,6 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
 use quorate_state::command::{Command, Reply};
 use quorate_state::map::ValuePart;
@@ -93,7 +92,7 @@ pub(crate) async fn execute_run(
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
     let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let deadline = Instant::now() + node.request_timeout();
     let mut executor =
         Executor { shared, node, context, caller, session, started_ns, deadline, uncached: None };
     let next = match span {

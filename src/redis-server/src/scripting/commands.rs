@@ -16,7 +16,6 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::functions::Libraries;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;
@@ -128,7 +127,7 @@ pub(crate) async fn transaction(
     queued: &[(Context, &Frame)],
     watched: Watched,
 ) -> Result<Vec<Value>, Value> {
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let deadline = Instant::now() + call.node.request_timeout();
     let mut steps = Vec::with_capacity(queued.len());
     let mut libraries = LibraryView::default();
     for &(context, frame) in queued {
@@ -165,7 +164,8 @@ pub(crate) async fn transaction(
 fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
     let first_key = steps.iter().find_map(|step| step.keys.first());
     let slot = first_key.filter(|_| call.session.listener_kind == ListenerKind::Cluster).map(Key::slot);
-    ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps)
+    let deadline = Instant::now() + call.node.request_timeout();
+    ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps, deadline)
 }
 
 async fn script_call(
@@ -265,7 +265,7 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
 
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
-    let (checked, deadline) = (script.clone(), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    let (checked, deadline) = (script.clone(), Instant::now() + call.node.request_timeout());
     call.shared
         .scripts
         .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))

@@ -17,7 +17,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
 use quorate_node::{DelegatedProposal, Delegation};
 use quorate_state::command::ProposalTag;
 use quorate_util::clock;
@@ -101,7 +101,7 @@ pub(super) async fn run(
     let proposal = (!is_read_only).then(|| node.delegate(group));
     // The leader extends the deadline of a command on large values. The call still ends if that node fails.
     let respond_by = if job.has_only_commands() {
-        deadline + SCRIPT_EXTENSION_MAX + REQUEST_TIMEOUT_DEFAULT
+        deadline + SCRIPT_EXTENSION_MAX + node.request_timeout()
     } else {
         deadline
     };
@@ -133,7 +133,7 @@ pub(super) async fn run(
             Err(_) => return None,
         }
         // The writes may have been committed. The job may run again only if the group rules that out.
-        let recover_by = deadline.max(respond_by.min(Instant::now() + REQUEST_TIMEOUT_DEFAULT));
+        let recover_by = deadline.max(respond_by.min(Instant::now() + node.request_timeout()));
         return recover(proposal.as_ref()?, steps.len(), recover_by).await;
     }
     None
@@ -270,7 +270,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
     let protocol = if request.is_resp3 { RespVersion::Resp3 } else { RespVersion::Resp2 };
     let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
-    let job = ScriptJob { delegator, deadline, ..ScriptJob::new(actor, steps) };
+    let job = ScriptJob { delegator, ..ScriptJob::new(actor, steps, deadline) };
     // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
     match shared.scripts.run(node, Arc::new(job)).await {
         Ok(replies) => {

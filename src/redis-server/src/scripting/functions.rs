@@ -13,7 +13,7 @@ use quorate_commands::commands::glob::Glob;
 use quorate_commands::lua::{self, CalledFunction, Script};
 use quorate_commands::protocol::Value;
 use quorate_common::functions::{FunctionInfo, Libraries, Library, owner_of};
-use quorate_node::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX};
 use quorate_state::rdb::{dump_libraries, load_libraries};
 use tokio::time::Instant;
 
@@ -183,7 +183,7 @@ async fn read(call: &Call<'_>) -> Result<Arc<Libraries>, Value> {
 impl Change {
     /// Parses a subcommand and compiles its libraries. Returns `None` if the arguments are not those of a change.
     async fn parse(call: &Call<'_>, arguments: &[Bytes]) -> Result<Option<Self>, Value> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let deadline = Instant::now() + call.node.request_timeout();
         Ok(Some(match arguments {
             [arg, options @ .., code] if is_keyword(arg, "load") => {
                 if let Some(unknown) = options.iter().find(|option| !is_keyword(option, "replace")) {

@@ -18,7 +18,6 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -220,7 +219,11 @@ impl ScriptScheduler {
         let mut replies = Vec::with_capacity(job.steps.len());
         let mut reply_bytes = 0;
         for step in &job.steps {
-            let single = ScriptJob::new(job.actor.clone(), vec![step.clone()]);
+            let single = ScriptJob::new(
+                job.actor.clone(),
+                vec![step.clone()],
+                Instant::now() + node.request_timeout(),
+            );
             let result = self.run(node, Arc::new(single)).await;
             let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
             reply_bytes += reply.bytes();
@@ -420,15 +423,15 @@ impl From<Error> for BatchFailure {
 }
 
 pub(super) fn deadline_exceeded() -> Error {
-    let seconds = (REQUEST_TIMEOUT_DEFAULT + SCRIPT_EXTENSION_MAX).as_secs();
-    let detail =
-        format!("the large result was not transferred within {seconds} seconds; nothing was changed");
+    let seconds = SCRIPT_EXTENSION_MAX.as_secs();
+    let detail = format!(
+        "the large result was not transferred within --request-timeout plus {seconds} seconds; nothing was changed"
+    );
     Error::not_applied(ErrorKind::Timeout, detail)
 }
 
 pub(super) fn timed_out() -> Value {
-    let seconds = REQUEST_TIMEOUT_DEFAULT.as_secs();
-    let detail = format!("the request did not finish within {seconds} seconds; nothing was changed");
+    let detail = "the request did not finish within --request-timeout; nothing was changed";
     errors::to_reply(&Error::not_applied(ErrorKind::Timeout, detail))
 }
 
@@ -438,9 +441,8 @@ pub(super) fn panicked() -> Value {
 }
 
 impl ScriptJob {
-    /// Returns a job of a client of this node, outside a transaction, whose request timeout begins now.
-    pub(super) fn new(actor: Actor, steps: Vec<JobStep>) -> Self {
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    /// Returns a job of a client of this node, outside a transaction.
+    pub(super) fn new(actor: Actor, steps: Vec<JobStep>, deadline: Instant) -> Self {
         Self { actor, steps, watched: Vec::new(), is_transaction: false, delegator: None, deadline }
     }
 

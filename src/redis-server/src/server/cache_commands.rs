@@ -4,7 +4,6 @@ use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::errors;
 use quorate_commands::protocol::Value;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_state::command::{Invalidation, Tags};
 use tokio::time::Instant;
 
@@ -24,7 +23,7 @@ pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
         }
         _ => return syntax_error(),
     };
-    match call.node.invalidate(all, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
+    match call.node.invalidate(all, Instant::now() + call.node.request_timeout()).await {
         Ok(()) => Value::OK,
         Err(error) => errors::to_reply(&error),
     }

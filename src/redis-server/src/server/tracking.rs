@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_commands::commands::args::is_keyword;
 use quorate_commands::protocol::Value;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::timeout;
 
 use super::{Call, number};
@@ -74,7 +73,7 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     prefixes.sort_unstable();
     let broadcast = (mode == TrackingMode::Broadcast).then(|| prefixes.clone());
     let tracked = TrackingClient { mailbox, redirect: options.redirect.clone(), prefixes: broadcast };
-    if timeout(REQUEST_TIMEOUT_DEFAULT, shared.tracker.register(call.node, tracked)).await.is_err() {
+    if timeout(call.node.request_timeout(), shared.tracker.register(call.node, tracked)).await.is_err() {
         return Value::err("cannot enable tracking while a group has no leader; try again");
     }
     let new = || Tracking::new(&shared.tracker, mailbox_id, mode);

@@ -315,6 +315,13 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| assign(&mut s.node.verify_interval, duration_ms(t)),
     },
     Setting {
+        name: "request-timeout",
+        value: "TIME",
+        default: Some("5s"),
+        help: "How long a request may wait for a leader, a quorum or a locked key; from 1s to 1m",
+        apply: |s, t| assign(&mut s.node.request_timeout, duration_ms(t)),
+    },
+    Setting {
         name: "heartbeat",
         value: "TIME",
         default: Some("50ms"),

@@ -9,7 +9,6 @@ use quorate_commands::commands::args::syntax_error;
 use quorate_commands::commands::keyspace::matching;
 use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Scan, Scope};
 use tokio::time::Instant;
 use topology::ClusterReport;
@@ -105,7 +104,8 @@ fn slot(arg: &Bytes) -> Result<Slot, Value> {
 }
 
 async fn count_keys(call: &Call<'_>, arg: &Bytes) -> Result<Value, Value> {
-    let usage = call.node.count(Scope::Slot(slot(arg)?), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
+    let usage =
+        call.node.count(Scope::Slot(slot(arg)?), Instant::now() + call.node.request_timeout()).await?;
     Ok(Value::count(usage.get(&call.context.namespace).map_or(0, |usage| usage.keys)))
 }
 
@@ -119,6 +119,6 @@ async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Result<Value, Valu
     let namespace = call.context.namespace;
     let consistency = Consistency::Linearizable;
     let scan = Scan { namespace, scope, cursor: 0, limit, values: false, consistency };
-    let page = call.node.scan(scan, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
+    let page = call.node.scan(scan, Instant::now() + call.node.request_timeout()).await?;
     Ok(Value::Array(matching(None, page.found.into_iter().map(|(key, _)| key)).collect()))
 }
