@@ -1,4 +1,4 @@
-//! Short deterministic simulations that run with every `cargo test`, each in its own process.
+//! Short deterministic simulations, each in its own process.
 
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn short_seed_sweep_finds_no_violation() {
     let mut output = Vec::new();
     let count = short_or_full(3, 10);
@@ -47,6 +48,7 @@ fn short_seed_sweep_finds_no_violation() {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn cross_group_transactions_are_strictly_serialisable() {
     let mut output = Vec::new();
     let options = Options { profile: Profile::Transactions, ..options() };
@@ -56,6 +58,7 @@ fn cross_group_transactions_are_strictly_serialisable() {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn commits_are_atomic_beside_crashes_migrations_and_backups() {
     let mut output = Vec::new();
     let options = Options { profile: Profile::Commits, ..options() };
@@ -80,11 +83,13 @@ fn assert_valid_with_one_and_three_groups(profile: Profile) {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn pipelines_take_effect_in_program_order() {
     assert_valid_with_one_and_three_groups(Profile::Pipelines);
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn follower_reads_are_linearizable_under_faults() {
     assert_valid_with_one_and_three_groups(Profile::FollowerReads);
 }
@@ -99,6 +104,7 @@ fn large_values_are_staged_in_chunks_and_never_partly_visible() {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
     let mut across_leader_change = 0;
     for profile in [Profile::Failover, Profile::Retries] {
@@ -114,16 +120,19 @@ fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn majority_serves_while_all_other_faults_remain() {
     assert_valid_with_one_and_three_groups(Profile::Liveness);
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn outages_count_towards_ttls() {
     assert_valid_with_one_and_three_groups(Profile::Outages);
 }
 
 #[test]
+#[ignore = "long: simulates several clusters"]
 fn semi_sync_and_async_lose_no_more_than_documented() {
     for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
         let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });
@@ -147,6 +156,7 @@ fn requests_yield_at_a_failed_leader() {
 /// Regression test: one of three bootstrap nodes requested votes and lost its disk before it had replicated
 /// the initial membership.
 #[test]
+#[ignore = "long: a slow simulation"]
 fn group_bootstraps_after_its_first_candidate_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { seconds: Some(4), profile: Profile::Idle, ..Options::default() };

@@ -27,7 +27,7 @@ struct Stores;
 
 impl StoreBuilder<TypeConfig, GroupLog, GroupStateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, GroupLog, GroupStateMachine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let (log, machine) = open(dir.path());
         Ok((dir, log, machine))
     }
@@ -86,7 +86,7 @@ async fn count(machine: &mut GroupStateMachine) -> (Option<String>, Option<u64>)
 
 #[tokio::test]
 async fn startup_loads_the_snapshot_and_then_later_entries() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (mut log, mut machine) = open(dir.path());
     log.blocking_append(entries(1..=30)).await.unwrap();
     apply(&mut machine, entries(1..=20)).await;
@@ -109,7 +109,7 @@ async fn startup_loads_the_snapshot_and_then_later_entries() {
 /// an election confirms that they are committed.
 #[tokio::test]
 async fn startup_applies_entries_known_to_be_committed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (mut log, mut machine) = open(dir.path());
     log.blocking_append(entries(1..=10)).await.unwrap();
     apply(&mut machine, entries(1..=4)).await;
@@ -129,7 +129,7 @@ async fn startup_applies_entries_known_to_be_committed() {
 
 #[tokio::test]
 async fn crash_between_install_and_purge_is_repaired_at_startup() {
-    let (source_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (source_dir, dir) = (quorate_test_dir::tempdir().unwrap(), quorate_test_dir::tempdir().unwrap());
     let (_, mut source) = open(source_dir.path());
     apply(&mut source, entries(1..=50)).await;
     let sent = source.get_snapshot_builder().await.build_snapshot().await.unwrap();
@@ -147,7 +147,7 @@ async fn crash_between_install_and_purge_is_repaired_at_startup() {
 #[tokio::test]
 #[should_panic(expected = "invariant 43")]
 async fn committed_entry_cannot_be_truncated() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (mut log, _) = open(dir.path());
     log.blocking_append(entries(1..=10)).await.unwrap();
     log.save_committed(Some(log_id(8))).await.unwrap();
@@ -158,7 +158,7 @@ async fn committed_entry_cannot_be_truncated() {
 #[tokio::test]
 #[should_panic(expected = "invariant 19")]
 async fn vote_cannot_decrease() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (mut log, _) = open(dir.path());
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     log.save_vote(&Vote::new(2, 1)).await.unwrap();

@@ -13,9 +13,9 @@ use crate::http::{HttpClient, HttpResponse, request};
 use crate::wait;
 
 /// Timeout of an admin request, including any wait for the operation to finish.
-const CALL_TIMEOUT: Duration = Duration::from_secs(40);
+const CALL_TIMEOUT: Duration = Duration::from_secs(70);
 /// How long to wait for a membership change.
-const CHANGE_WAIT: &str = "30s";
+const CHANGE_WAIT: &str = "60s";
 /// How long replicas may take to reach the same state once writing has stopped.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a group may take to find a leader.

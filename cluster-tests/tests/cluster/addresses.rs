@@ -1,16 +1,14 @@
 //! Nodes that restart with new addresses, as Kubernetes pods do.
 
-use std::io::{Write as _, stderr};
-
 use anyhow::ensure;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::client::RespClient;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::process::run;
 use quorate_harness::workload::Protocol;
 use quorate_harness::{admin, binary, nemesis, wait};
 
-use crate::support::{FAILOVER_MAX, get, set};
+use crate::support::{FAILOVER_MAX, get, set, with_cluster};
 
 /// Enough keys to cover each of three groups.
 const KEYS: usize = 20;
@@ -42,11 +40,9 @@ async fn nodes_rediscover_each_other_after_all_addresses_change() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/fuse, /dev/net/tun and ip"]
 async fn nodes_with_hostnames_are_found_after_addresses_change() -> anyhow::Result<()> {
-    if let Err(why) = nemesis::available() {
-        writeln!(stderr(), "LEFT OUT: nodes behind names: {why}")?;
-        return Ok(());
-    }
+    nemesis::available().map_err(anyhow::Error::msg)?;
     with_cluster(3, Options { names: true, ..Options::default() }, async |cluster| {
         set(cluster.http(1)?, "key", "value").await?;
         // First move one node while the others run, then all of them.

@@ -1,9 +1,9 @@
 //! CLI exit codes, which scripts rely on.
 
-use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::cluster::Options;
 use quorate_harness::{admin, ports, wait};
 
-use crate::support::{HEALED_WITHIN, quorate};
+use crate::support::{HEALED_WITHIN, quorate, with_cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exit_codes_report_the_result() -> anyhow::Result<()> {

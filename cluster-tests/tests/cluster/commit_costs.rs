@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use futures_util::future::try_join_all;
 use quorate_harness::admin;
-use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::cluster::Options;
 use quorate_harness::netns::link::Conditions;
 use quorate_harness::netns::partition::pairs;
 use quorate_harness::workload::Protocol;
 use quorate_test_resp::{Connection, Value, push_command};
 use rand::seq::IndexedRandom;
 
-use crate::support::{redis, resp_address, with_network};
+use crate::support::{redis, resp_address, with_cluster, with_network, without_timeouts};
 
 const GROUPS: u64 = 3;
 /// These hash tags are in different groups.
@@ -30,6 +30,7 @@ type Request<'a> = Vec<Vec<&'a str>>;
 
 /// Links are so slow that the time of a request shows how many it has crossed. Each repeats its predecessor's keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn commit_takes_two_round_trips_and_a_script_four() -> anyhow::Result<()> {
     const ROUND_TRIP: Duration = Duration::from_millis(80);
     const REPEATS: usize = 5;
@@ -68,12 +69,13 @@ async fn commit_takes_two_round_trips_and_a_script_four() -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn contention_on_a_busy_machine_causes_no_error() -> anyhow::Result<()> {
     const CLIENTS: usize = 24;
     const REQUESTS: usize = 8;
     with_cluster(
         3,
-        Options { groups: Some(GROUPS as u32), runs_alone: true, ..Options::default() },
+        without_timeouts(Options { groups: Some(GROUPS as u32), runs_alone: true, ..Options::default() }),
         async |cluster| {
             let _busy = keep_a_core_busy();
             let keys = ["{a}1", "{a}2", "{b}1", "{b}2", "{c}1", "{c}2"];

@@ -6,6 +6,7 @@ use quorate_harness::crash::plan::{FaultKind, Plan};
 use quorate_harness::{crash, seed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn random_kills_lose_no_writes() -> anyhow::Result<()> {
     let plan = Plan {
         semi_sync: false,
@@ -14,7 +15,7 @@ async fn random_kills_lose_no_writes() -> anyhow::Result<()> {
         nodes: 3,
         faults: FaultKind::PLAIN.to_vec(),
         storage: Storage::Plain,
-        keep: None,
+        keep: Some(quorate_test_dir::root()),
     };
     crash::run(&plan, &mut std::io::sink()).await
 }

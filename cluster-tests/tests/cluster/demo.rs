@@ -35,7 +35,7 @@ fn demo(first: [SocketAddr; 4]) -> Vec<String> {
 async fn demo_serves_and_cleans_up() -> anyhow::Result<()> {
     let _permit = acquire_permit().await?;
     let [http, peer, resp, cluster] = port_ranges()?;
-    let dir = tempfile::tempdir()?;
+    let dir = quorate_test_dir::tempdir()?;
     let log = dir.path().join("demo.log");
     let arguments = demo([http, peer, resp, cluster]);
     let launch = Launch { program: binary::quorate()?, arguments, ..Launch::default() };

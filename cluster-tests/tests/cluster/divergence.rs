@@ -4,12 +4,13 @@ use std::path::Path;
 
 use anyhow::ensure;
 use hyper::Method;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::{admin, wait};
 use quorate_test_resp::Value;
 
 use crate::support::{
     FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, is_ready, quorate, redis, resp_address, set_eventually,
+    with_cluster,
 };
 
 /// The node that has the last copy, the one whose old disk image is restored, and the one that misses the writes.
@@ -38,6 +39,7 @@ async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
     with_cluster(
         3,
@@ -71,6 +73,7 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
 
 /// The leader that sends the snapshot was elected long after the lost entries, and its log no longer shows the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
     with_cluster(
         3,

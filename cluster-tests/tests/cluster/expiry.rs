@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::client::Client;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::{admin, wait};
 
-use crate::support::{FAILOVER_MAX, get, set, set_eventually};
+use crate::support::{FAILOVER_MAX, get, set, set_eventually, with_cluster};
 
 /// TTL of the test keys. Longer than the injected faults last.
 const TTL: Duration = Duration::from_secs(6);

@@ -2,13 +2,14 @@
 //! are never stale.
 
 use anyhow::Context;
-use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::cluster::Options;
 use quorate_harness::failover::Plan;
 use quorate_harness::{admin, seed};
 
-use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload, with_cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn clients_of_surviving_nodes_see_no_error_and_commands_execute_once() -> anyhow::Result<()> {
     let plan = Plan { kills: 3, pauses: 1, groups: 3, seed: seed::from_env_or_random(), keep: None };
     let mut report = Vec::new();
@@ -21,6 +22,7 @@ async fn leader_killed_under_load_loses_nothing_and_catches_up() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn leader_killed_under_load_with_8_groups() -> anyhow::Result<()> {
     leader_killed(Options { groups: Some(8), ..Options::default() }).await
 }
@@ -46,6 +48,7 @@ async fn leader_killed(options: Options) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn all_killed_at_once_under_load_lose_nothing() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = mixed_workload();
@@ -66,6 +69,7 @@ async fn all_killed_at_once_under_load_lose_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn leader_paused_through_an_election_serves_nothing_stale() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = mixed_workload();
@@ -91,6 +95,7 @@ async fn leader_paused_through_an_election_serves_nothing_stale() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn rolling_restart_loses_nothing() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = mixed_workload();

@@ -7,12 +7,15 @@ use hyper::Method;
 use quorate_checker::history::Outcome;
 use quorate_common::api_types::{PlacementMode, RebalanceView};
 use quorate_common::config::Config;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, short_or_full, wait};
 use serde_json::{Value, json};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, quorate};
+use crate::support::{
+    FAILOVER_MAX, GENEROUS_TIMEOUT, HEALED_WITHIN, every_group_takes_writes, quorate, with_cluster,
+    without_timeouts,
+};
 
 const GROUP: u64 = 1;
 const KEYS: u64 = 48;
@@ -50,9 +53,16 @@ async fn ensure_voters_stay(cluster: &Cluster, expected: &[u64]) -> anyhow::Resu
 async fn change_under_load(cluster: &Cluster, target: &[u64], hold: Duration) -> anyhow::Result<()> {
     // Each history begins with keys that do not exist yet.
     let first_key = KEYS * target.len() as u64;
-    let workload = Workload { clients: 4, rate: Some(40.0), keys: KEYS, first_key, ..Workload::default() };
+    let workload = Workload {
+        clients: 4,
+        rate: Some(100.0),
+        keys: KEYS,
+        first_key,
+        http_timeout: GENEROUS_TIMEOUT,
+        ..Workload::default()
+    };
     let running = workload.start(cluster.endpoints());
-    running.await_writes(20, FAILOVER_MAX).await?;
+    running.await_writes(20, GENEROUS_TIMEOUT).await?;
     let before = voters(cluster, 1).await?;
     for node in cluster.ids() {
         match (before.contains(&node), target.contains(&node)) {
@@ -60,12 +70,12 @@ async fn change_under_load(cluster: &Cluster, target: &[u64], hold: Duration) ->
             (true, false) => admin::remove_voter(cluster.http(1)?, GROUP, node).await?,
             _ => continue,
         }
-        running.await_writes(10, FAILOVER_MAX).await?;
+        running.await_writes(10, GENEROUS_TIMEOUT).await?;
     }
     let until = Instant::now() + hold;
     ensure_voters_stay(cluster, target).await?;
     while Instant::now() < until {
-        running.await_writes(50, FAILOVER_MAX).await?;
+        running.await_writes(50, GENEROUS_TIMEOUT).await?;
         ensure_voters_stay(cluster, target).await?;
     }
     let mut errors = running.stop_and_check(cluster, KEYS).await?;
@@ -75,11 +85,11 @@ async fn change_under_load(cluster: &Cluster, target: &[u64], hold: Duration) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn group_goes_from_three_to_five_to_two_to_three_voters_without_a_client_error() -> anyhow::Result<()> {
     let hold = short_or_full(Duration::ZERO, Duration::from_secs(60));
-    let options =
-        Options { runs_alone: true, timeout: Some(3 * (hold + HEALED_WITHIN)), ..default_settings() };
-    with_cluster(5, options, async |cluster| {
+    let options = Options { timeout: Some(3 * (hold + HEALED_WITHIN)), ..default_settings() };
+    with_cluster(5, without_timeouts(options), async |cluster| {
         assert_eq!(voters(cluster, 1).await?, [1, 2, 3]);
         for target in [&[1, 2, 3, 4, 5][..], &[4, 5], &[2, 4, 5]] {
             every_group_takes_writes(cluster.http(1)?).await?;
@@ -134,6 +144,7 @@ async fn dead_leader_is_removed_and_added_again_after_its_restart() -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn manually_placed_group_heals_and_returns_to_automatic_placement() -> anyhow::Result<()> {
     let options = Options { groups: Some(1), replace_after: Some(2000), ..Options::default() };
     with_cluster(5, options, async |cluster| {

@@ -1,10 +1,10 @@
 //! Membership changes under write load, requested through any node.
 
 use anyhow::ensure;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::{admin, wait};
 
-use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload, with_cluster};
 
 /// The group that stores the cluster metadata.
 const META_GROUP: u64 = 0;
@@ -62,6 +62,7 @@ async fn removing_one_voter_too_many_is_refused() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn removed_and_wiped_node_rejoins_with_a_new_id() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = mixed_workload();

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, short_or_full, wait};
 use quorate_test_resp::Value;
 
-use crate::support::{FAILOVER_MAX, redis, resp_address};
+use crate::support::{FAILOVER_MAX, redis, resp_address, with_cluster};
 
 const TTL_MS: u64 = 1500;
 /// Longer than the TTL and the checker's tolerance.
@@ -27,6 +27,7 @@ const CASES: [(&str, &[&str]); 4] = [
 
 /// The survivor has the longest log, whose last entries are not committed, and therefore wins the election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
     with_cluster(3, options(), async |cluster| {
         for (write, read) in CASES.into_iter().skip(short_or_full(1, 0)).step_by(short_or_full(2, 1)) {
@@ -49,6 +50,7 @@ async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn keys_expire_while_all_nodes_are_down() -> anyhow::Result<()> {
     with_cluster(3, options(), async |cluster| {
         for (write, read) in CASES.into_iter().step_by(short_or_full(2, 1)) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join, try_join_all};
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::netns::conditions::Links;
 use quorate_harness::netns::link::{Conditions, Cut};
 use quorate_harness::netns::partition::pairs;
@@ -16,7 +16,7 @@ use quorate_harness::workload::Protocol;
 use quorate_harness::{admin, short_or_full, wait};
 use quorate_test_resp::Value;
 
-use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address, with_network};
+use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address, with_cluster, with_network};
 
 /// How long the cluster may take to adapt to a fault.
 const ADAPTED_WITHIN: Duration = Duration::from_secs(10);
@@ -27,6 +27,7 @@ const COMMANDS: [&str; 5] = ["GET a", "INCR b", "INCR c", "MSET a 1 b 1 c 1", "M
 const NODES: [u64; 3] = [1, 2, 3];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn supported_round_trips_cause_no_error_and_no_election() -> anyhow::Result<()> {
     with_network(3, Options::default(), async |cluster| {
         let (leader, terms_before) = (admin::leader(cluster, 1).await?, terms(cluster).await?);
@@ -49,6 +50,7 @@ async fn supported_round_trips_cause_no_error_and_no_election() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn node_with_slow_links_loses_its_leaderships_and_the_sentinel_role_for_good() -> anyhow::Result<()> {
     // The rebalancer runs, and must not return leaderships to the slow node.
     with_network(3, Options { replace_after: Some(600_000), ..Options::default() }, async |cluster| {
@@ -87,6 +89,7 @@ async fn node_with_slow_links_loses_its_leaderships_and_the_sentinel_role_for_go
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn follower_serves_although_its_link_to_the_leader_is_cut() -> anyhow::Result<()> {
     for directions in [[true, true], [true, false], [false, true]].into_iter().take(short_or_full(1, 3)) {
         with_network(3, Options::default(), async |cluster| {
@@ -108,6 +111,7 @@ async fn follower_serves_although_its_link_to_the_leader_is_cut() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn every_node_serves_although_the_leader_accepts_no_connections() -> anyhow::Result<()> {
     with_network(3, Options::default(), async |cluster| {
         let leader = lead_from_sentinel_master(cluster).await?;
@@ -125,6 +129,7 @@ async fn every_node_serves_although_the_leader_accepts_no_connections() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
 async fn five_nodes_serve_although_each_reaches_only_its_neighbours() -> anyhow::Result<()> {
     with_network(5, Options::default(), async |cluster| {
         let cut = pairs(&[1, 2, 3, 4, 5]).filter(|(from, to)| [2, 3].contains(&from.abs_diff(*to)));
@@ -135,6 +140,7 @@ async fn five_nodes_serve_although_each_reaches_only_its_neighbours() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let (node, pong) = (resp_address(cluster, 3)?, Value::Simple("PONG".to_owned()));

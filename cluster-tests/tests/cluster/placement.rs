@@ -6,12 +6,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Consistency, Input, Outcome};
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::process::run;
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, binary, wait};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, mixed_workload};
+use crate::support::{
+    FAILOVER_MAX, GENEROUS_TIMEOUT, HEALED_WITHIN, every_group_takes_writes, mixed_workload, with_cluster,
+};
 
 /// Longer than any test.
 const NEVER_MS: u64 = 3_600_000;
@@ -22,6 +24,7 @@ const SPREAD_WITHIN: Duration = Duration::from_secs(30);
 const GROWN_WITHIN: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn leaders_are_rebalanced_when_a_node_returns() -> anyhow::Result<()> {
     let options = Options { groups: Some(6), replace_after: Some(NEVER_MS), ..Options::default() };
     with_cluster(3, options, async |cluster| {
@@ -48,6 +51,7 @@ async fn leaders_are_rebalanced_when_a_node_returns() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
     with_cluster(4, Options { replace_after: Some(2000), ..Options::default() }, async |cluster| {
         let workload = mixed_workload();
@@ -69,6 +73,7 @@ async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let at = cluster.http(1)?;
@@ -108,17 +113,20 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn cluster_that_grows_to_six_nodes_spreads_its_data_without_a_client_error() -> anyhow::Result<()> {
     let options = Options {
         groups: Some(0),
         replace_after: Some(NEVER_MS),
         runs_alone: true,
+        request_timeout: Some(GENEROUS_TIMEOUT),
         timeout: Some(2 * GROWN_WITHIN),
         ..Options::default()
     };
     with_cluster(3, options, async |cluster| {
         assert_eq!(admin::data_groups(cluster).await?, [1]);
-        let workload = Workload { clients: 4, rate: Some(40.0), ..Workload::default() };
+        let workload =
+            Workload { clients: 4, rate: Some(40.0), http_timeout: GENEROUS_TIMEOUT, ..Workload::default() };
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
         running.await_writes(20, FAILOVER_MAX).await?;

@@ -2,16 +2,17 @@
 
 use quorate_checker::history::Outcome;
 use quorate_harness::admin;
-use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::cluster::Options;
 use quorate_harness::queue_workload::QueueClients;
 use quorate_harness::workload::Protocol;
 
-use crate::support::FAILOVER_MAX;
+use crate::support::{FAILOVER_MAX, with_cluster};
 
 /// Number of items consumed between two faults.
 const NUMBERS: u64 = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn queue_items_are_neither_duplicated_nor_lost_on_failover() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         // This writes the key, which is in the slot of the queue.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_checker::history::Consistency;
-use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::cluster::Options;
 use quorate_harness::{admin, wait};
 use serde_json::{Value, json};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, get, set, set_eventually};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, get, set, set_eventually, with_cluster};
 
 /// Maximum time for a node to detect that it has lost the quorum.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
@@ -127,6 +127,7 @@ async fn surviving_node_forms_a_new_cluster() -> anyhow::Result<()> {
 
 /// Runs the runbook's full recovery procedure. Each of the four nodes lacks a replica of one group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn lost_group_restarts_empty_and_new_nodes_restore_replication() -> anyhow::Result<()> {
     with_cluster(4, Options { replace_after: Some(60_000), ..Options::default() }, async |cluster| {
         let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();

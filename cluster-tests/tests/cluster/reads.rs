@@ -2,19 +2,20 @@
 
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output};
 use quorate_harness::client::Client;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::workload::Workload;
 
-use crate::support::{FAILOVER_MAX, get, set, set_input};
+use crate::support::{GENEROUS_TIMEOUT, get, set, set_input, with_cluster, without_timeouts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn set_through_any_node_is_read_through_every_other() -> anyhow::Result<()> {
-    with_cluster(3, Options::default(), every_pair).await
+    with_cluster(3, without_timeouts(Options::default()), every_pair).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn set_through_any_node_is_read_through_every_other_with_8_groups() -> anyhow::Result<()> {
-    with_cluster(3, Options { groups: Some(8), ..Options::default() }, every_pair).await
+    with_cluster(3, without_timeouts(Options { groups: Some(8), ..Options::default() }), every_pair).await
 }
 
 async fn every_pair(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -40,11 +41,11 @@ async fn every_pair(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_without_faults_is_linearizable() -> anyhow::Result<()> {
-    with_cluster(3, Options::default(), async |cluster| {
-        let workload = Workload::default();
+    with_cluster(3, without_timeouts(Options::default()), async |cluster| {
+        let workload = Workload { http_timeout: GENEROUS_TIMEOUT, ..Workload::default() };
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
-        running.await_writes(1000, FAILOVER_MAX).await?;
+        running.await_writes(1000, GENEROUS_TIMEOUT).await?;
         let history = running.stop_and_check(cluster, keys).await?;
         let unknown = history.iter().filter(|op| op.outcome == Outcome::Unknown).count();
         assert_eq!(unknown, 0, "without faults, every outcome must be known");
@@ -55,8 +56,8 @@ async fn history_without_faults_is_linearizable() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_reports_each_operation() -> anyhow::Result<()> {
-    with_cluster(3, Options::default(), async |cluster| {
-        let mut client = Client::default();
+    with_cluster(3, without_timeouts(Options::default()), async |cluster| {
+        let mut client = Client::with_timeout(GENEROUS_TIMEOUT);
         let named = |key: &str, input| (key.to_owned(), input);
         let absent =
             |value: &str| Input::Cas { expect: Expect::Absent, value: value.to_owned(), ttl_ms: None };

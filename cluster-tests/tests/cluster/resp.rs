@@ -3,12 +3,12 @@
 use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::list_txn_workload::ListClients;
 use quorate_harness::workload::{Kind, Protocol, Workload};
 use quorate_harness::{admin, wait};
 
-use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers, with_cluster};
 
 /// Writes acknowledged between two faults.
 const WRITES: u64 = 300;
@@ -20,16 +20,19 @@ const LIST_CLIENTS: u64 = 6;
 const KEYS: usize = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "load: keeps every core busy"]
 async fn registers_are_linearizable_over_the_standalone_port_while_nodes_die() -> anyhow::Result<()> {
     registers_are_linearizable(Protocol::Resp).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn registers_are_linearizable_over_the_cluster_port_while_nodes_die() -> anyhow::Result<()> {
     registers_are_linearizable(Protocol::RespCluster).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() -> anyhow::Result<()> {
     // On a small machine, the nodes of the other tests have one thread.
     with_cluster(3, Options { groups: Some(3), threads: Some(4), ..Options::default() }, async |cluster| {

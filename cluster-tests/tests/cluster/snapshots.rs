@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::Context;
 use hyper::Method;
 use quorate_checker::history::Consistency;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::http::{HttpClient, request};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, wait};
 use serde_json::Value;
 
-use crate::support::{FAILOVER_MAX, get, registers, set, set_eventually};
+use crate::support::{FAILOVER_MAX, get, registers, set, set_eventually, with_cluster};
 
 /// Maximum time until enough of the log is written and purged.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -52,6 +52,7 @@ const LARGE: (usize, usize) = (40, 50_000);
 const SILENT_FOR: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn interrupted_snapshot_transfer_resumes() -> anyhow::Result<()> {
     let options = Options {
         groups: Some(1),

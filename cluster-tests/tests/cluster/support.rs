@@ -1,6 +1,5 @@
 //! Shared test helpers.
 
-use std::io::{Write, stderr};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use hyper::Method;
 use quorate_base::slot::slot_of;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_harness::client::Client;
-use quorate_harness::cluster::{Cluster, NetworkMode, Options, with_cluster};
+use quorate_harness::cluster::{self, Cluster, NetworkMode, Options};
 use quorate_harness::process::run;
 use quorate_harness::workload::{Mix, Protocol, Workload};
 use quorate_harness::{admin, binary, netns, wait};
@@ -21,9 +20,26 @@ pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
 /// Maximum time until every group is fully replicated again.
 pub(crate) const HEALED_WITHIN: Duration = Duration::from_secs(60);
 
+/// A request timeout that only a failing test reaches, even on a slow machine.
+pub(crate) const GENEROUS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The options of a test in which no request may fail. Its clients should wait for [`GENEROUS_TIMEOUT`] too.
+pub(crate) fn without_timeouts(options: Options) -> Options {
+    Options { request_timeout: Some(GENEROUS_TIMEOUT), ..options }
+}
+
+/// Runs a test on a cluster whose data is in memory, if there is room.
+pub(crate) async fn with_cluster(
+    nodes: u64,
+    options: Options,
+    test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    cluster::with_cluster(nodes, Options { keep: Some(quorate_test_dir::root()), ..options }, test).await
+}
+
 /// Sets a key and returns its version. Fails unless the write is acknowledged.
 pub(crate) async fn set(node: SocketAddr, key: &str, value: &str) -> anyhow::Result<u64> {
-    let result = Client::default().execute(node, key, &set_input(value)).await;
+    let result = Client::with_timeout(GENEROUS_TIMEOUT).execute(node, key, &set_input(value)).await;
     ensure!(result.outcome == Outcome::Ok, "set {key} at {node}: {:?} {}", result.outcome, result.error);
     result.output.and_then(|output| output.version()).context("an acknowledged write without version")
 }
@@ -51,7 +67,7 @@ pub(crate) async fn get(
     key: &str,
     consistency: Consistency,
 ) -> anyhow::Result<Option<Seen>> {
-    let result = Client::default().execute(node, key, &Input::Get(consistency)).await;
+    let result = Client::with_timeout(GENEROUS_TIMEOUT).execute(node, key, &Input::Get(consistency)).await;
     match result.output {
         Some(Output::Read(seen)) => Ok(seen),
         other => anyhow::bail!("get {key} at {node}: {other:?} {}", result.error),
@@ -124,10 +140,7 @@ pub(crate) async fn with_network(
     options: Options,
     test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    if let Err(why) = netns::available() {
-        // Bypass the test harness's output capture so that the skip is visible.
-        return Ok(writeln!(stderr(), "LEFT OUT: a test of partial failures: {why}")?);
-    }
+    netns::available().map_err(anyhow::Error::msg)?;
     let network = NetworkMode::Namespaces { seed: rand::random() };
     with_cluster(nodes, Options { groups: Some(3), network, runs_alone: true, ..options }, test).await
 }

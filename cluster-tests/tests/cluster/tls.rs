@@ -48,7 +48,7 @@ impl Cli {
 
 impl TlsCluster {
     async fn start() -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
+        let dir = quorate_test_dir::tempdir()?;
         let certs = dir.path().join("certs");
         let (code, _, stderr) = run(binary::quorate()?, &["tls", "init", text(&certs)?]).await?;
         ensure!(code == DONE, "tls init: {stderr}");
@@ -191,7 +191,7 @@ async fn killed_leader_loses_nothing_with_tls() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn insecure_public_listener_is_refused() -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
+    let dir = quorate_test_dir::tempdir()?;
     let serve = ["serve", "--id", "1", "--http", "0.0.0.0:0", "--data-dir", text(dir.path())?];
     let (code, _, stderr) = run(binary::quorate()?, &serve).await?;
     ensure!(code == 2 && stderr.contains("--allow-insecure") && stderr.contains("--tls-cert"), "{stderr}");

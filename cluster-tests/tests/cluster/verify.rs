@@ -8,14 +8,14 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use quorate_harness::{binary, cluster, short_or_full};
 
-/// The user and group id of `nobody`.
-const NOBODY: u32 = 65_534;
+/// The conventional user and group id without privileges.
+const UNPRIVILEGED_ID: u32 = 65_534;
 
 /// Runs the command, requires this exit status, and returns the report whose path it printed.
 async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
     let _permit = cluster::acquire_all_permits().await?;
-    let dir = tempfile::tempdir()?;
-    // TMPDIR may be /dev/shm, which containers mount with noexec.
+    let dir = quorate_test_dir::tempdir()?;
+    // That directory may be in /dev/shm, which containers mount with noexec.
     let copies = tempfile::tempdir_in("/tmp")?;
     let mut programs = [env!("CARGO_BIN_EXE_cluster-tests").into(), binary::quorate()?];
     let is_root = dir.path().metadata()?.uid() == 0;
@@ -35,7 +35,7 @@ async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
     command.arg("verify").args(flags).env("QUORATE_BIN", server).env("TMPDIR", dir.path());
     command.args(["--seconds", &short_or_full(15_u64, 60).to_string()]);
     if is_root {
-        command.uid(NOBODY).gid(NOBODY);
+        command.uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID);
     }
     let output = command.output()?;
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -47,19 +47,19 @@ async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn verify_passes_without_privileges() -> anyhow::Result<()> {
     let page = verify(&[], 0).await?;
     ensure!(page.contains("PASSED: linearizable"), "{page}");
     for fault in ["<td>kill</td>", "<td>pause</td>", "/voters"] {
         ensure!(page.contains(fault), "the fault log lacks {fault}: {page}");
     }
-    // On an overloaded machine, the few voter changes of the short form may all outlast their requests.
-    let must_complete = short_or_full(false, true);
-    ensure!(!must_complete || page.contains("200 OK"), "no voter change completed: {page}");
+    ensure!(page.contains("200 OK"), "no voter change completed: {page}");
     Ok(())
 }
 
 #[tokio::test]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn verify_fails_with_local_reads_and_shows_a_stale_read() -> anyhow::Result<()> {
     let page = verify(&["--local-reads"], 1).await?;
     ensure!(page.contains("FAILED: not linearizable") && page.contains("Timeline of a stale read"), "{page}");

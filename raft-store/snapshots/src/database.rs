@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn second_open_is_rejected() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let _first = Sled::open(dir.path()).unwrap();
         let second = Sled::open(dir.path()).map(drop);
         assert_eq!(second.unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn concurrent_readers_see_written_values() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let value = |n: u8| vec![n; 100_000];
         let mut database = Sled::open(dir.path()).unwrap();
         (0..100).for_each(|n| database.insert(&[n], &value(n)).unwrap());
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn databases_can_be_reopened_concurrently() {
         let open_often = || {
-            let dir = tempfile::tempdir().unwrap();
+            let dir = quorate_test_dir::tempdir().unwrap();
             (0..20).for_each(|_| drop(Sled::open(dir.path()).unwrap()));
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(open_often))));

@@ -90,7 +90,7 @@ struct Builder;
 
 impl StoreBuilder<TypeConfig, GroupLog, Applied, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, GroupLog, Applied), openraft::StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let log = GroupLog::new(&open(&dir), 1);
         Ok((dir, log, Applied::default()))
     }
@@ -122,7 +122,7 @@ async fn openraft_suite_passes() {
 
 #[tokio::test]
 async fn entries_votes_and_purges_are_there_after_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let vote = Vote { leader_id: LeaderId::new(3, 2), committed: true };
     let mut log = GroupLog::new(&open(&dir), 1);
     log.append([blank(0), members(1), blank(2), blank(3)], IOFlushed::noop()).await.unwrap();
@@ -145,7 +145,7 @@ fn command(index: u64, command: &Command) -> RaftEntry {
 
 #[tokio::test]
 async fn commands_come_back_as_they_were_packed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let key = Key::new(DEFAULT_NAMESPACE, b"key").unwrap();
     let entry = command(0, &Command::Delete(Delete { key, condition: Condition::None }));
@@ -159,7 +159,7 @@ async fn commands_come_back_as_they_were_packed() {
 /// Covers the parallel and the prefetching disk reads.
 #[tokio::test]
 async fn long_log_is_complete_after_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let set = |index: u64| {
         let key = Key::new(DEFAULT_NAMESPACE, b"key").unwrap();
@@ -179,7 +179,7 @@ async fn long_log_is_complete_after_a_restart() {
 
 #[tokio::test]
 async fn submitted_index_is_published_once_entries_are_readable() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let submitted = log.submitted();
     log.append([blank(0), blank(1)], IOFlushed::noop()).await.unwrap();
@@ -191,7 +191,7 @@ async fn submitted_index_is_published_once_entries_are_readable() {
 
 #[tokio::test]
 async fn groups_do_not_see_one_another() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let log = open(&dir);
     let (mut one, mut two) = (GroupLog::new(&log, 1), GroupLog::new(&log, 2));
     one.append([blank(0)], IOFlushed::noop()).await.unwrap();
@@ -201,7 +201,7 @@ async fn groups_do_not_see_one_another() {
 
 #[tokio::test]
 async fn long_stream_is_batched_and_complete() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let count = 4 * READ_BYTES_MAX / 38;
     log.append((0..count).map(blank), IOFlushed::noop()).await.unwrap();
@@ -214,7 +214,7 @@ async fn long_stream_is_batched_and_complete() {
 /// them, which must not stop the group.
 #[tokio::test]
 async fn purged_range_fails_for_apply_and_is_empty_for_replication() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();
     log.purge(id(1, 4)).await.unwrap();

@@ -84,8 +84,9 @@ async fn version(cluster: &Cluster, key: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: many keys or requests"]
 async fn backup_restores_to_any_group_count_and_versions_increase() {
-    let (source, dir) = (Cluster::of(3).await, tempfile::tempdir().unwrap());
+    let (source, dir) = (Cluster::of(3).await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let mut redis = fill(&source).await;
     text(&source, &["namespace", "set", "default", "--eviction=none"], b"");
@@ -152,7 +153,7 @@ async fn field_deadlines_survive_slot_migration_failover_and_restore() {
     source.servers.remove(2).kill();
     assert_field_deadlines(&source, later, "the failover").await;
 
-    let (target, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (target, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     // The other groups may still be electing their leaders.
     let back_up = async || run(&source, &["backup", "create", location], b"").status.success().then_some(());
@@ -180,7 +181,7 @@ fn large_lines() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_survive_import_backup_restore_and_export() {
-    let (cluster, dir) = (Cluster::single_with(groups(3)).await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single_with(groups(3)).await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let result = text(&cluster, &["import", "-"], large_lines().as_bytes());
@@ -201,7 +202,7 @@ async fn large_values_survive_import_backup_restore_and_export() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_keeps_database_numbers_that_are_free() {
     let (source, target, dir) =
-        (Cluster::single().await, Cluster::single().await, tempfile::tempdir().unwrap());
+        (Cluster::single().await, Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     for (name, db) in [("jobs", 3), ("taken", 1024), ("pages", 1030)] {
         source.client(0).put(&format!("/v1/namespaces/{name}"), &format!(r#"{{"db":{db}}}"#)).await.json(200);
@@ -226,7 +227,7 @@ fn corrupt_only_backup(dir: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn schedule_replaces_a_corrupt_full_backup() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     fill(&cluster).await;
     text(&cluster, &["backup", "create", location], b"");
@@ -240,7 +241,7 @@ async fn schedule_replaces_a_corrupt_full_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_backup_restores_nothing() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let mut redis = fill(&cluster).await;
     text(&cluster, &["backup", "create", location], b"");
@@ -260,7 +261,7 @@ async fn corrupt_backup_restores_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let created = text(&cluster, &["backup", "create", location], b"");
     let (intact, _) = created.split_once(':').unwrap();
@@ -289,7 +290,7 @@ async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
 #[tokio::test(flavor = "multi_thread")]
 async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
     let (first, second, dir) =
-        (Cluster::single().await, Cluster::single().await, tempfile::tempdir().unwrap());
+        (Cluster::single().await, Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     for (cluster, kind) in [(&first, "-full-"), (&second, "-full-"), (&first, "-incremental-")] {
         let created = text(cluster, &["backup", "create", "--incremental", location], b"");
@@ -299,7 +300,7 @@ async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lacks() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let path = dir.path().join("dump.rdb");
     let dump = path.to_str().unwrap();
     let mut redis = fill(&cluster).await;
@@ -364,7 +365,7 @@ async fn rdb_file_is_imported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scheduled_backups_run() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     fill(&cluster).await;
     let client = &cluster.servers[0].client;
     client.get("/v1/backup/schedule").await.problem(404, "miss");
@@ -394,7 +395,7 @@ async fn scheduled_backups_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_location_is_refused_and_files_are_private() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let client = &cluster.servers[0].client;
     let schedule = |name: &str| {
         json!({ "location": dir.path().join(name), "every_ms": 3_600_000, "keep_ms": 3_600_000 }).to_string()

@@ -12,7 +12,7 @@ use quorate_client::{
     RemovalCause, WatchOptions,
 };
 
-use crate::support::{Cluster, Server, eventually};
+use crate::support::{Cluster, Server, default_request_timeout, eventually};
 
 fn client(cluster: &Cluster) -> Client {
     Client::connect([cluster.servers[0].http.to_string()]).unwrap()
@@ -170,7 +170,7 @@ async fn near_cache_sees_writes_of_other_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn near_cache_respects_max_age_without_a_leader() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let only = vec![format!("http://{}", cluster.servers[0].http)];
     let client = Client::from_parts(Arc::new(only), Arc::new(HttpPeers::new(None)));
     client.put("k", "old").await.unwrap();

@@ -9,7 +9,7 @@ use crate::support::{eventually, fresh_config};
 /// The log contains the node's votes, so with an empty log the node could vote twice in one term.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_missing_log_does_not_start() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
     let node = ClusterNode::start(config.clone(), http).await.unwrap();
@@ -48,7 +48,7 @@ fn corrupt_log(dir: &std::path::Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_log_prevents_startup_and_can_be_set_aside() {
-    let parent = tempfile::tempdir().unwrap();
+    let parent = quorate_test_dir::tempdir().unwrap();
     let dir = parent.path().join("data");
     let config = Config { data_dir: dir.clone(), bootstrap_expect: 1, ..fresh_config(1) };
     stopped_node(&config).await;

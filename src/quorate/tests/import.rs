@@ -98,7 +98,7 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     let result = text(&target, &["import", &url, "--skip-invalid", "--hot-first"], b"");
     assert!(result.starts_with("100 keys written, 1 skipped"), "{result}");
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = quorate_test_dir::tempdir().unwrap();
     let location = directory.path().to_str().unwrap();
     text(&source, &["backup", "create", location], b"");
     let (code, message) = failure(&target, &["backup", "restore", location, "--replace"], b"");

@@ -90,7 +90,7 @@ async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_verify_names_a_key_whose_value_is_invalid() {
-    let (cluster, directory) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, directory) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     store_invalid_set(&cluster, "broken").await;
     let backup = |action: &str| {
         let mut command = ProcessCommand::new(env!("CARGO_BIN_EXE_quorate"));

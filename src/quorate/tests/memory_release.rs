@@ -8,6 +8,7 @@ const ROUNDS: usize = 10;
 
 /// Covers the map's pages, the cached log entries, and what the allocator retains of both.
 #[tokio::test]
+#[ignore = "memory: measures or fills the memory of a node"]
 async fn flushall_returns_memory_to_the_os() {
     let server = Process::start();
     server.ready().await;

@@ -10,7 +10,7 @@ use quorate_wal::{EntryId, SharedLog, WalOptions};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::{Client, Redis, eventually};
+use crate::support::{Client, Redis, configure_process, eventually};
 
 const NODES: [usize; 3] = [0, 1, 2];
 /// The only data group.
@@ -27,7 +27,7 @@ impl Nodes {
     async fn start() -> Self {
         let ip = crate::support::own_loopback();
         let peers = NODES.map(|node| SocketAddr::from((ip, 7171 + node as u16))).into();
-        let mut nodes = Self { directory: tempfile::tempdir().unwrap(), peers, children: Vec::new() };
+        let mut nodes = Self { directory: quorate_test_dir::tempdir().unwrap(), peers, children: Vec::new() };
         nodes.spawn_all();
         nodes.ready().await;
         nodes
@@ -36,14 +36,8 @@ impl Nodes {
     fn spawn_all(&mut self) {
         let seeds: Vec<String> = self.peers.iter().map(SocketAddr::to_string).collect();
         for node in NODES {
-            let child = quorate()
-                .args([
-                    "serve",
-                    "--bootstrap-expect=3",
-                    "--groups=1",
-                    "--log-format=json",
-                    "--log-segment=4MiB",
-                ])
+            let child = configure_process(&mut quorate())
+                .args(["serve", "--bootstrap-expect=3", "--groups=1", "--log-format=json"])
                 .args([
                     "--http=127.0.0.1:0",
                     "--resp=127.0.0.1:0",

@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use quorate_util::clock::wall_ms;
 use serde_json::Value;
 
-use crate::support::{ROOT, Redis, eventually, request};
+use crate::support::{ROOT, Redis, configure_process, eventually, request};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
 
@@ -26,6 +26,7 @@ struct RedisServer {
 
 fn command(dir: &Path, flags: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    configure_process(&mut command);
     command.arg0("redis-server").args(flags.split_whitespace()).current_dir(dir).env_remove("QUORATE_LOG");
     command.envs(["QUORATE_RESP", "QUORATE_HTTP", "QUORATE_PEER"].map(|name| (name, "127.0.0.1:0")));
     command.envs([("QUORATE_LOG_FORMAT", "json"), ("QUORATE_LOG_SEGMENT", "4MiB")]);
@@ -81,7 +82,7 @@ fn write_append_only_dir(dir: &Path, base: &[u8], commands: &[u8]) {
 
 #[tokio::test]
 async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let flags =
         "--unixsocket r.sock --unixsocketperm 660 --timeout 1 --notify-keyspace-events Ex --save 60 1";
     let server = RedisServer::start(command(dir.path(), flags));
@@ -109,7 +110,7 @@ async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
 
 #[tokio::test]
 async fn append_only_directory_is_replayed_without_credentials_or_early_expiry() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (past, future) = (wall_ms() - 60_000, wall_ms() + 3_600_000);
     let commands = format!(
         "SELECT 3; SET kept 1 PXAT {past}; PERSIST kept; SET extended 1 PXAT {past}; PEXPIREAT extended {future}; \
@@ -147,7 +148,7 @@ async fn append_only_directory_is_replayed_without_credentials_or_early_expiry()
 
 #[tokio::test]
 async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     write_append_only_dir(dir.path(), &dump("regular_set"), &request("INCR n"));
     // Opening a FIFO without a writer blocks, so this import stops after the commands of the first two files.
     let (manifest, fifo) = (fs::read_to_string(dir.path().join(MANIFEST)).unwrap(), "appendonlydir/fifo");
@@ -192,7 +193,7 @@ fn node_does_not_start_without_all_of_the_data() {
         ("dump.rdb", dump("redis_8_8"), "does not support the type"),
         ("appendonly.aof", [whole.clone(), request("JSON.SET k . 1")].concat(), "JSON.SET failed"),
     ] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         fs::write(dir.path().join(file), content).unwrap();
         let output = command(dir.path(), "").output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);

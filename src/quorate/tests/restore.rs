@@ -22,7 +22,7 @@ async fn load_library(redis: &mut Redis, name: &str, result: u32) {
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_returns_namespace_to_backup() {
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     call_all(&mut redis, &["set changed 1", "set removed 1 ex 9000", "cache.set page 1 tags 1 user"]).await;
@@ -65,7 +65,7 @@ async fn exact_restore_returns_namespace_to_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     call_all(&mut redis, &["lock.acquire moved old 600000", "lock.acquire released old 600000"]).await;
@@ -103,7 +103,7 @@ async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_that_would_evict_is_refused_beforehand() {
-    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for key in 0..40 {

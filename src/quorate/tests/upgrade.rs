@@ -51,7 +51,7 @@ const DEADLINE_TOLERANCE_S: u64 = 100 * 365 * 24 * 3600;
 
 /// Unpacks one archive of the fixtures into a new directory.
 fn unpack(archive: &str) -> TempDir {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let archive = Path::new(FIXTURES).join(archive);
     let output = Command::new("tar").arg("-xzmf").arg(archive).arg("-C").arg(dir.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

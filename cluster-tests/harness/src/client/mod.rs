@@ -22,7 +22,7 @@ pub use self::resp::{ListOperation, RespClient, TxnMethod};
 pub use self::response::classify;
 use crate::http::{HttpClient, HttpResponse, SendError};
 
-/// How long an operation may take.
+/// How long an operation may take, unless a test chooses otherwise.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The classified result of one operation.
@@ -45,18 +45,29 @@ pub struct OperationResult {
 }
 
 /// An HTTP client with one connection per node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Client {
     http: HttpClient,
     requests: u64,
+    timeout: Duration,
+}
+
+impl Default for Client {
+    fn default() -> Self {
+        Self::with_timeout(OPERATION_TIMEOUT)
+    }
 }
 
 impl Client {
+    /// Returns a client that waits this long for each response.
+    pub fn with_timeout(timeout: Duration) -> Self {
+        Self { http: HttpClient::default(), requests: 0, timeout }
+    }
+
     /// Executes one operation at one node, without retries.
     pub async fn execute(&mut self, node: SocketAddr, key: &str, input: &Input) -> OperationResult {
         let limit_staleness = self.should_limit_staleness();
-        let response =
-            self.http.send(node, request::one(key, input, limit_staleness), OPERATION_TIMEOUT).await;
+        let response = self.http.send(node, request::one(key, input, limit_staleness), self.timeout).await;
         classify(input, response)
     }
 
@@ -65,7 +76,7 @@ impl Client {
     /// `Version`.
     pub async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<OperationResult> {
         let limit_staleness = self.should_limit_staleness();
-        let sent = self.http.send(node, request::batch(operations, limit_staleness), OPERATION_TIMEOUT).await;
+        let sent = self.http.send(node, request::batch(operations, limit_staleness), self.timeout).await;
         response::classify_batch(operations, sent)
     }
 
@@ -75,7 +86,7 @@ impl Client {
         node: SocketAddr,
         request: Request<Full<Bytes>>,
     ) -> Result<HttpResponse, SendError> {
-        self.http.send(node, request, OPERATION_TIMEOUT).await
+        self.http.send(node, request, self.timeout).await
     }
 
     /// The number of connections opened to a node so far, which identifies the current one.

@@ -35,8 +35,8 @@ use crate::disk::FaultDisk;
 use crate::http::request;
 use crate::netns::Network;
 use crate::process::Process;
-use crate::workload::Protocol;
 use crate::wait;
+use crate::workload::Protocol;
 
 /// How long nodes may take to become ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -55,6 +55,8 @@ pub struct Options {
     pub replace_after: Option<u64>,
     /// Milliseconds between consistency checks.
     pub verify_interval: Option<u64>,
+    /// The request timeout of the nodes; `None`: the server's default.
+    pub request_timeout: Option<Duration>,
     /// The storage that nodes use.
     pub storage: Storage,
     /// The network that connects the nodes.
@@ -87,7 +89,11 @@ impl Options {
         ];
         let rebalance = if self.server_defaults || self.replace_after.is_some() { "yes" } else { "no" };
         let given = sizes.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_string()]));
-        let times = [("--replace-after", self.replace_after), ("--verify-interval", self.verify_interval)];
+        let times = [
+            ("--replace-after", self.replace_after),
+            ("--verify-interval", self.verify_interval),
+            ("--request-timeout", self.request_timeout.map(|timeout| timeout.as_millis() as u64)),
+        ];
         let times = times.into_iter().filter_map(|(flag, ms)| Some([flag.to_owned(), format!("{}ms", ms?)]));
         given.chain(times).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
     }

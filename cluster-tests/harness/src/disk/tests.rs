@@ -143,11 +143,11 @@ fn copy(names: &Names) -> Names {
     made
 }
 
-/// Returns a mounted disk and its mount point, or `None` where mounting is not possible.
-fn mounted() -> Option<(FaultDisk, tempfile::TempDir)> {
-    available().ok()?;
+/// Returns a mounted disk and its mount point.
+fn mounted() -> (FaultDisk, tempfile::TempDir) {
+    available().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    Some((FaultDisk::mount(dir.path(), 1).unwrap(), dir))
+    (FaultDisk::mount(dir.path(), 1).unwrap(), dir)
 }
 
 fn lose_power(disk: &FaultDisk, how: PowerLoss) {
@@ -163,8 +163,9 @@ fn write_synced(path: &Path, bytes: &[u8]) -> File {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn mounted_disk_loses_unsynced_data_on_power_loss() {
-    let Some((disk, dir)) = mounted() else { return };
+    let (disk, dir) = mounted();
     let at = |name: &str| dir.path().join(name);
     fs::create_dir(at("sub")).unwrap();
     let file = write_synced(&at("sub/kept"), b"synced");
@@ -185,8 +186,9 @@ fn mounted_disk_loses_unsynced_data_on_power_loss() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn hard_links_share_contents() {
-    let Some((disk, dir)) = mounted() else { return };
+    let (disk, dir) = mounted();
     let at = |name: &str| dir.path().join(name);
     let file = write_synced(&at("one"), b"old");
     File::open(dir.path()).unwrap().sync_all().unwrap();
@@ -202,8 +204,9 @@ fn hard_links_share_contents() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn fallocate_respects_capacity() {
-    let Some((disk, dir)) = mounted() else { return };
+    let (disk, dir) = mounted();
     let file = write_synced(&dir.path().join("file"), b"old");
     let reserve = |bytes| rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
     disk.fault(|faults| faults.capacity = Some(1000));
@@ -213,8 +216,9 @@ fn fallocate_respects_capacity() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn injected_faults_reach_system_calls() {
-    let Some((disk, dir)) = mounted() else { return };
+    let (disk, dir) = mounted();
     let path = dir.path().join("file");
     let mut file = write_synced(&path, b"12345678");
     let failing = |call| Some(Failing { call, path: "file", after: 1, times: Some(1) });
@@ -238,8 +242,9 @@ fn injected_faults_reach_system_calls() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn slow_sync_does_not_block_reads_and_fails_on_power_loss() {
-    let Some((disk, dir)) = mounted() else { return };
+    let (disk, dir) = mounted();
     let path = dir.path().join("file");
     let file = write_synced(&path, b"old");
     disk.fault(|faults| faults.sync_min = Duration::from_secs(60));
@@ -258,8 +263,9 @@ fn slow_sync_does_not_block_reads_and_fails_on_power_loss() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn torn_writes_are_deterministic_per_seed() {
-    let Some(_) = mounted() else { return };
+    available().unwrap();
     let left = |seed| {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultDisk::mount(dir.path(), seed).unwrap();
@@ -275,16 +281,16 @@ fn torn_writes_are_deterministic_per_seed() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
 fn panic_unmounts_disk() {
-    if available().is_ok() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().to_owned();
-        let thread = std::thread::spawn(move || {
-            let _disk = FaultDisk::mount(&path, 1).unwrap();
-            panic!("on purpose");
-        });
-        assert!(thread.join().is_err());
-        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-        assert!(!mounts.contains(&*dir.path().to_string_lossy()), "{mounts}");
-    }
+    available().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    let thread = std::thread::spawn(move || {
+        let _disk = FaultDisk::mount(&path, 1).unwrap();
+        panic!("on purpose");
+    });
+    assert!(thread.join().is_err());
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+    assert!(!mounts.contains(&*dir.path().to_string_lossy()), "{mounts}");
 }

@@ -18,6 +18,10 @@ use crate::{admin, wait};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The server-side wait for a change.
 const CHANGE_WAIT: &str = "7s";
+/// The server-side wait for a change of `verify`, which counts only if it completes, even on a slow machine.
+const VERIFY_CHANGE_WAIT: &str = "30s";
+/// The client-side timeout for such a change.
+const VERIFY_CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Timeout for querying a group's members from one node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const REBALANCE: &str = "/v1/cluster/rebalance";
@@ -57,7 +61,8 @@ impl Job {
             };
             let shown_body = if body.is_null() { String::new() } else { format!(" {body}") };
             let description = format!("{method} {path}{shown_body} at node {id}");
-            return format!("{description}: {}", describe(force(node, method, &path, &body).await));
+            let limit = if self.keeps_redundancy { VERIFY_CHANGE_TIMEOUT } else { CHANGE_TIMEOUT };
+            return format!("{description}: {}", describe(force(node, method, &path, &body, limit).await));
         }
         "no node responded".to_owned()
     }
@@ -68,11 +73,12 @@ impl Job {
         let pick = |from: &[u64]| from.get(self.random_bits as usize % from.len().max(1)).copied();
         let outside: Vec<u64> = self.nodes.iter().copied().filter(|id| !voters.contains(id)).collect();
         let out_of_both: Vec<u64> = outside.iter().copied().filter(|id| !learners.contains(id)).collect();
+        let wait = if self.keeps_redundancy { VERIFY_CHANGE_WAIT } else { CHANGE_WAIT };
         let add = |to: &str, node: u64| {
-            (Method::POST, format!("{group}/{to}?wait={CHANGE_WAIT}"), json!({ "node": node }))
+            (Method::POST, format!("{group}/{to}?wait={wait}"), json!({ "node": node }))
         };
         let remove = |from: &str, node: u64| {
-            (Method::DELETE, format!("{group}/{from}/{node}?wait={CHANGE_WAIT}"), Value::Null)
+            (Method::DELETE, format!("{group}/{from}/{node}?wait={wait}"), Value::Null)
         };
         match self.kind {
             Kind::Voter if self.keeps_redundancy && voters.len() > VOTERS_MIN => {
@@ -110,7 +116,7 @@ impl Job {
 /// the response.
 pub(super) async fn remove_node(node: SocketAddr, id: u64) -> (bool, String) {
     let path = format!("/v1/cluster/nodes/{id}?wait={CHANGE_WAIT}");
-    let response = call(node, Method::DELETE, &path, &Value::Null).await;
+    let response = call(node, Method::DELETE, &path, &Value::Null, CHANGE_TIMEOUT).await;
     let refused =
         response.as_ref().is_ok_and(|response| response.outcome().as_deref() == Some("not_applied"));
     (refused, describe(response))
@@ -125,7 +131,7 @@ pub(super) async fn add_as_voter(new: SocketAddr, groups: Vec<u64>, id: u64) {
     for group in groups {
         let path = format!("/v1/cluster/groups/{group}/voters?wait={CHANGE_WAIT}");
         // The request may fail, leaving the node a learner or not a member of this group.
-        let _ = force(new, Method::POST, &path, &json!({ "node": id })).await;
+        let _ = force(new, Method::POST, &path, &json!({ "node": id }), CHANGE_TIMEOUT).await;
     }
 }
 
@@ -142,8 +148,9 @@ async fn force(
     method: Method,
     path: &str,
     body: &Value,
+    limit: Duration,
 ) -> Result<HttpResponse, SendError> {
-    let response = call(node, method.clone(), path, body).await?;
+    let response = call(node, method.clone(), path, body, limit).await?;
     let is_refused = response.json()["detail"]
         .as_str()
         .is_some_and(|detail| detail.starts_with("the rebalancer would undo"));
@@ -152,14 +159,20 @@ async fn force(
     }
     // Faults may fail either request. The change is then refused again, or rebalancing stays paused, as it
     // is in the other rounds.
-    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": true })).await;
-    let response = call(node, method, path, body).await;
-    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": false })).await;
+    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": true }), limit).await;
+    let response = call(node, method, path, body, limit).await;
+    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": false }), limit).await;
     response
 }
 
-async fn call(node: SocketAddr, method: Method, path: &str, body: &Value) -> Result<HttpResponse, SendError> {
-    HttpClient::default().send(node, request(method, path, body), CHANGE_TIMEOUT).await
+async fn call(
+    node: SocketAddr,
+    method: Method,
+    path: &str,
+    body: &Value,
+    limit: Duration,
+) -> Result<HttpResponse, SendError> {
+    HttpClient::default().send(node, request(method, path, body), limit).await
 }
 
 fn describe(response: Result<HttpResponse, SendError>) -> String {

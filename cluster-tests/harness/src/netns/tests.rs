@@ -1,7 +1,6 @@
-//! Tests with real namespaces and packets. They are skipped, with a message, where networks cannot be
-//! created.
+//! Tests with real namespaces and packets.
 
-use std::io::{ErrorKind, Read, Write, stderr};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -24,11 +23,8 @@ struct Echo {
 }
 
 impl Echo {
-    fn start() -> Option<Self> {
-        if let Err(reason) = available() {
-            writeln!(stderr(), "LEFT OUT: {reason}").unwrap();
-            return None;
-        }
+    fn start() -> Self {
+        available().unwrap();
         let mut network = Network::new(1).unwrap();
         network.add(NODE).unwrap();
         let listener = TcpListener::bind((network.address(CLIENTS), 0)).unwrap();
@@ -46,7 +42,7 @@ impl Echo {
         let mut greeting = [0; 3];
         stream.read_exact(&mut greeting).unwrap();
         assert_eq!(&greeting, b"up\n");
-        Some(Self { stream, program, network })
+        Self { stream, program, network }
     }
 
     fn add_fault(&self, links: &[(End, End)], conditions: Conditions) {
@@ -70,8 +66,9 @@ impl Drop for Echo {
 }
 
 #[test]
+#[ignore = "needs root, /dev/net/tun and ip"]
 fn cut_link_is_silent_until_healed() {
-    let Some(mut echo) = Echo::start() else { return };
+    let mut echo = Echo::start();
     echo.round_trip().unwrap();
     for link in [(NODE, CLIENTS), (CLIENTS, NODE)] {
         echo.add_fault(&[link], Conditions::cut(Cut::Silent));
@@ -85,8 +82,9 @@ fn cut_link_is_silent_until_healed() {
 }
 
 #[test]
+#[ignore = "needs root, /dev/net/tun and ip"]
 fn delay_applies_to_one_direction() {
-    let Some(mut echo) = Echo::start() else { return };
+    let mut echo = Echo::start();
     let delay = Duration::from_millis(120);
     echo.add_fault(&[(NODE, CLIENTS)], Conditions { delay, ..Conditions::default() });
     let took = echo.round_trip().unwrap();
@@ -98,8 +96,9 @@ fn delay_applies_to_one_direction() {
 }
 
 #[test]
+#[ignore = "needs root, /dev/net/tun and ip"]
 fn tcp_survives_loss_duplication_and_reordering() {
-    let Some(mut echo) = Echo::start() else { return };
+    let mut echo = Echo::start();
     let bad = Conditions { loss: 0.05, duplicate: 0.2, reorder: 0.2, ..Conditions::default() };
     echo.add_fault(&[(NODE, CLIENTS), (CLIENTS, NODE)], bad);
     let sent: Vec<u8> = (0..100_000u32).map(|i| (i % 251) as u8).collect();
@@ -113,16 +112,18 @@ fn tcp_survives_loss_duplication_and_reordering() {
 }
 
 #[test]
+#[ignore = "needs root, /dev/net/tun and ip"]
 fn reset_closes_senders_connection() {
-    let Some(mut echo) = Echo::start() else { return };
+    let mut echo = Echo::start();
     echo.add_fault(&[(CLIENTS, NODE)], Conditions::cut(Cut::Reset));
     let failed = echo.round_trip().unwrap_err();
     assert_eq!(failed.kind(), ErrorKind::ConnectionReset);
 }
 
 #[test]
+#[ignore = "needs root, /dev/net/tun and ip"]
 fn dropping_network_removes_namespaces_and_devices() {
-    let Some(echo) = Echo::start() else { return };
+    let echo = Echo::start();
     let (name, device) = (echo.network.name(NODE), echo.network.device(CLIENTS));
     let names = |list: String| list.lines().filter(|line| line.split(' ').next() == Some(&name)).count();
     assert_eq!(names(shell::run("ip", &["netns", "list"], "").unwrap()), 1);

@@ -36,7 +36,7 @@ impl Actor {
     pub(super) fn new(client: u64, process: u64, workload: &Workload, shared: &Arc<Shared>) -> Self {
         let id = shared.first_client + client;
         Self {
-            caller: Caller::new(id, process, shared.protocol),
+            caller: Caller::new(id, process, shared),
             sampler: Sampler::new(id, workload),
             mix: workload.mix.clone(),
             scripts: workload.mix.kinds().map(|kind| script::of(kind, shared)).collect(),

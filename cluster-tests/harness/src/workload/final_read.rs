@@ -7,7 +7,6 @@ use anyhow::Context;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 
 use super::shared_state::{Caller, Node, Shared};
-use crate::client::OPERATION_TIMEOUT;
 use crate::wait;
 
 /// Keys per batch. Limited because values may be huge.
@@ -20,14 +19,14 @@ pub(super) async fn read_all(
     keys: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<Operation>> {
     let process = shared.new_process();
-    let mut caller = Caller::new(process, process, shared.protocol);
+    let mut caller = Caller::new(process, process, shared);
     let keys: Vec<&String> = keys.iter().collect();
     let mut history = Vec::with_capacity(keys.len());
     for chunk in keys.chunks(BATCH_KEYS) {
         let reads: Vec<_> =
             chunk.iter().map(|key| ((*key).clone(), Input::Get(Consistency::Linearizable))).collect();
         let mut failed = None;
-        let read = wait::until("the final reads succeed", OPERATION_TIMEOUT * 3, async || {
+        let read = wait::until("the final reads succeed", shared.http_timeout * 3, async || {
             let done = caller.batch(shared, node, reads.clone()).await;
             failed = done.iter().find(|op| op.outcome != Outcome::Ok).cloned();
             failed.is_none().then_some(done)

@@ -32,6 +32,7 @@ use tokio::task::JoinSet;
 pub use self::kind::{Kind, Mix, MixError};
 pub use self::protocol::Protocol;
 use self::shared_state::Shared;
+use crate::client::OPERATION_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::wait;
 
@@ -59,6 +60,8 @@ pub struct Workload {
     pub first_key: u64,
     /// The size to which values are padded, in bytes.
     pub value_bytes: usize,
+    /// How long an HTTP client waits for a response.
+    pub http_timeout: Duration,
     /// The random seed.
     pub seed: u64,
 }
@@ -74,6 +77,7 @@ impl Default for Workload {
             keys: 24,
             first_key: 0,
             value_bytes: 16,
+            http_timeout: OPERATION_TIMEOUT,
             seed: crate::seed::from_env_or_random(),
         }
     }
@@ -103,7 +107,7 @@ impl Workload {
     }
 
     fn spawn(self, shared: Shared) -> RunningWorkload {
-        let shared = Arc::new(shared);
+        let shared = Arc::new(Shared { http_timeout: self.http_timeout, ..shared });
         let (seed, first_key) = (self.seed, self.first_key);
         let mut clients = JoinSet::new();
         clients.spawn(clients::run(self, shared.clone()));

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use quorate_checker::history::Input;
@@ -39,9 +40,9 @@ impl Protocol {
     }
 
     /// A client without connections.
-    pub(super) fn client(self) -> ProtocolClient {
+    pub(super) fn client(self, http_timeout: Duration) -> ProtocolClient {
         match self {
-            Self::Http => ProtocolClient::Http(Client::default()),
+            Self::Http => ProtocolClient::Http(Client::with_timeout(http_timeout)),
             Self::Resp | Self::RespCluster => ProtocolClient::Resp(RespClient::default()),
         }
     }

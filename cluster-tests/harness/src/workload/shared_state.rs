@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_checker::history::{Input, Operation, Outcome, Output};
 use tokio::sync::{Semaphore, watch};
 
 use super::large_values;
 use super::protocol::{Protocol, ProtocolClient};
-use crate::client::OperationResult;
+use crate::client::{OPERATION_TIMEOUT, OperationResult};
 
 /// A node's id and client address.
 pub(super) type Node = (u64, SocketAddr);
@@ -30,6 +30,7 @@ pub(super) struct Shared {
     pub(super) endpoints: watch::Sender<Vec<Node>>,
     /// The clients' protocol.
     pub(super) protocol: Protocol,
+    pub(super) http_timeout: Duration,
 }
 
 impl Shared {
@@ -45,6 +46,7 @@ impl Shared {
             arrivals: Semaphore::new(0),
             endpoints: watch::Sender::new(endpoints),
             protocol,
+            http_timeout: OPERATION_TIMEOUT,
         }
     }
 
@@ -74,8 +76,8 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Creates a client that starts as logical process `process`.
-    pub(super) fn new(client: u64, process: u64, protocol: Protocol) -> Self {
-        Self { client, process, protocol_client: protocol.client() }
+    pub(super) fn new(client: u64, process: u64, shared: &Shared) -> Self {
+        Self { client, process, protocol_client: shared.protocol.client(shared.http_timeout) }
     }
 
     /// Executes one operation and returns its history record.

@@ -26,7 +26,7 @@ enum TestBackend {
 
 impl TestBackend {
     fn dir() -> Self {
-        Self::Dir(tempfile::tempdir().unwrap())
+        Self::Dir(quorate_test_dir::tempdir().unwrap())
     }
 
     fn memory() -> Self {
@@ -52,7 +52,7 @@ impl TestBackend {
     fn crashed(&self) -> Self {
         match self {
             Self::Dir(dir) => {
-                let after = tempfile::tempdir().unwrap();
+                let after = quorate_test_dir::tempdir().unwrap();
                 copy_dir(dir.path(), after.path());
                 Self::Dir(after)
             }

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::*;
 
 fn store() -> (TempDir, SnapshotStore) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let store = SnapshotStore::open(dir.path()).unwrap();
     (dir, store)
 }

@@ -81,7 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn directory_that_is_not_shared_fails_the_test() {
-        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let dirs = [quorate_test_dir::tempdir().unwrap(), quorate_test_dir::tempdir().unwrap()];
         let [shared, private] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
         let destination = BackupStorage::new(shared).unwrap();
         destination.write_test_file("first").await.unwrap();

@@ -161,7 +161,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_directory_is_named_and_then_created_private() {
-        let parent = tempfile::tempdir().unwrap();
+        let parent = quorate_test_dir::tempdir().unwrap();
         let dir = parent.path().join("backups");
         assert!(list(&dir).await.unwrap_err().to_string().starts_with(dir.to_str().unwrap()));
         DirWriter::create(&dir, "one").await.unwrap().finish().await.unwrap();

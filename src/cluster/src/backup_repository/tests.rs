@@ -22,7 +22,7 @@ struct Source {
 
 impl Source {
     fn new() -> Self {
-        Self { map: TtlMap::owning_all(), dir: tempfile::tempdir().unwrap() }
+        Self { map: TtlMap::owning_all(), dir: quorate_test_dir::tempdir().unwrap() }
     }
 
     fn storage(&self) -> BackupStorage {

@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn unreadable_log_is_lost_only_on_operator_request() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let opened = |errno| open_log(dir.path(), false, |_| Err(read_error(errno))).unwrap_err();
         assert!(!opened(Errno::IO).is::<LostLog>(), "startup must only report the I/O error");
         for errno in [Errno::IO, Errno::BADMSG, Errno::UCLEAN] {

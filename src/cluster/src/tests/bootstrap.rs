@@ -37,7 +37,7 @@ async fn join_falls_back_to_another_seed() {
         .unwrap();
     left.serve(Arc::new(Left));
     let single = SingleNode::start().await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let in_cluster = single.control().storage.transport.local_addr();
     let config = Config {
         id: 2,
@@ -55,7 +55,7 @@ async fn join_falls_back_to_another_seed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_node_names_the_missing_seeds() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let config = Config {
         id: 1,
         data_dir: dir.path().to_owned(),

@@ -110,6 +110,7 @@ impl Soak {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: many keys or requests"]
 async fn the_disk_a_node_takes_stays_bounded() {
     let long: Option<u32> = std::env::var("QUORATE_SOAK_ROUNDS").ok().map(|text| text.parse().unwrap());
     let (log, segment, value) =

@@ -37,7 +37,7 @@ impl SingleNode {
 
     /// Starts the node with custom settings.
     pub(super) async fn with(settings: impl FnOnce(&mut Config)) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let mut config = Config {
             id: 1,
             data_dir: dir.path().to_owned(),

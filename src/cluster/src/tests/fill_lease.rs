@@ -167,11 +167,13 @@ async fn no_stale_fill_after_a_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "load: keeps every core busy"]
 async fn no_stale_fill_after_a_tag_invalidation() {
     check_no_stale_fill(Removal::Tagged).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "load: keeps every core busy"]
 async fn no_stale_fill_after_a_prefix_invalidation() {
     check_no_stale_fill(Removal::Prefixed).await;
 }

@@ -55,7 +55,7 @@ impl TestCluster {
     }
 
     async fn try_start(count: usize, settings: &impl Fn(&mut Config)) -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
+        let dir = quorate_test_dir::tempdir()?;
         let peers = free_ports(count).await?;
         let seeds: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
         let configs = (1..).zip(peers).map(|(id, peer)| {

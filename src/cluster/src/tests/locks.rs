@@ -130,6 +130,7 @@ async fn late_fenced_write_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "load: keeps every core busy"]
 async fn late_fenced_write_in_another_group_is_rejected() {
     fences_only_grow("a", "log").await;
 }

@@ -109,6 +109,7 @@ async fn slots_migrate_under_concurrent_writes() {
 
 /// A flush also deletes keys that are being migrated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "load: keeps every core busy"]
 async fn a_flush_while_slots_move_leaves_nothing_behind() {
     let cluster = TestCluster::start().await;
     let (node, stop) = (cluster.at(1).clone(), Arc::new(AtomicBool::new(false)));

@@ -204,6 +204,7 @@ async fn interrupted_growth_is_completed() {
 
 /// A second group would add no capacity, and would make pipelines commit as transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "memory: measures or fills the memory of a node"]
 async fn default_cluster_keeps_one_data_group_when_it_is_full() {
     let cluster = TestCluster::with(|config| {
         config.groups = Config::default().groups;

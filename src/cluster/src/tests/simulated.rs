@@ -133,7 +133,7 @@ fn addr(id: NodeId, port: u16) -> SocketAddr {
 
 impl Cluster {
     pub(super) fn start(seed: u64) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let now_ns = Rc::new(Cell::new(1_000_000_000));
         let mut cluster = Self { seed, wires: MemoryNet::default(), now_ns, dir, nodes: Vec::new() };
         for id in 1..=3 {

@@ -240,6 +240,7 @@ async fn shared_cursors_are_valid_for_all_watchers() {
 
 /// A resuming watcher may have missed a removed group's changes, and must then get a reset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "load: keeps every core busy"]
 async fn watcher_is_reset_if_a_removed_group_loses_changes() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);

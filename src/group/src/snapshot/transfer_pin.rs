@@ -243,7 +243,7 @@ mod tests {
 
     /// Returns an idle state, its pin, and two snapshots that end at indexes 10 and 20.
     fn outgoing() -> (TempDir, SnapshotPin, OutgoingSnapshot, [StoredSnapshot; 2]) {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let store = SnapshotStore::open(dir.path()).unwrap();
         let snapshot = |index| {
             let last_log_id = Some(LogId { leader_id: LeaderId::new(1, 1), index });

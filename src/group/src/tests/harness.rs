@@ -62,7 +62,7 @@ impl TestGroup {
 
     /// `nodes` nodes, of which the first three are voters and have a leader.
     pub(super) async fn start(nodes: u64, raft: openraft::Config) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let raft = Arc::new(raft.validate().unwrap());
         let mut replicas = BTreeMap::new();
         for node in 1..=nodes {

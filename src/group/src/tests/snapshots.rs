@@ -250,7 +250,7 @@ async fn an_installed_snapshot_survives_a_restart() {
 #[tokio::test]
 async fn gap_between_snapshot_and_log_is_rejected() {
     const GROUP: u32 = 3;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let log = SharedLog::open(&dir.path().join("log"), WalOptions::default()).unwrap();
     let snapshots = SnapshotStore::open(dir.path().join("snapshots")).unwrap();
     let covering = |index| {

@@ -80,15 +80,18 @@ fn undocumented_paths_are_detected() {
     assert!(!describes("/v1/none") && !describes("/v1/raw/{ns}"));
 }
 
-/// Regenerates the file if it is outdated, so that a second run passes.
+/// The file is compiled into the server, so it is rewritten only on request.
 #[test]
 fn openapi_json_is_up_to_date() {
     let mut document = Document::default();
     paths::add(&mut document);
     let generated = format!("{:#}\n", document.finish());
     if generated != openapi() {
+        assert!(
+            std::env::var_os("UPDATE_DOCS").is_some(),
+            "docs/openapi.json is out of date: run UPDATE_DOCS=1 cargo test -p quorate-http openapi"
+        );
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
         fs::write(path, generated).unwrap();
-        panic!("docs/openapi.json was outdated and has been regenerated");
     }
 }

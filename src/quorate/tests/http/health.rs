@@ -95,7 +95,7 @@ async fn starting_node_reports_progress_and_rejects_requests() {
     client.post("/v1/batch", "{}").await.not_applied(503, "not-ready");
 
     // On the same connections, once the node has started.
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
     let node = starting.start(config, http).await.unwrap();

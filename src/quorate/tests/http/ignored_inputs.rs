@@ -119,6 +119,7 @@ async fn all_keys(client: &Client) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: many keys or requests"]
 async fn false_conditions_and_unknown_inputs_change_nothing_on_any_route() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);

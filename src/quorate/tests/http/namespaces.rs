@@ -112,6 +112,7 @@ async fn default_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn full_cluster_evicts_and_replicas_stay_identical() {
     let cluster = Cluster::of_with(3, |config| config.memory_max = 8 << 20).await;
     let client = cluster.client(0);

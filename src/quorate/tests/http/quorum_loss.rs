@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::support::{Cluster, HttpResponse, Server, eventually};
+use crate::support::{Cluster, HttpResponse, Server, default_request_timeout, eventually};
 
 /// Starts three nodes, writes a key, and kills all but the first node, which is a follower in every data
 /// group.
 async fn without_quorum() -> (Cluster, &'static str) {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let path = "/v1/kv/default/f";
     cluster.client(0).put(path, r#"{"value":"before"}"#).await.json(201);
     eventually("the replica has the key", async || {

@@ -118,6 +118,7 @@ async fn send_transaction(redis: &mut Redis, requests: &[u8], count: usize) {
 }
 
 #[tokio::test]
+#[ignore = "load: keeps every core busy"]
 async fn no_data_command_exceeds_the_budget_alone_or_in_a_transaction() {
     let calls: Vec<&str> =
         WORST_CALLS.split([';', '\n']).map(str::trim).filter(|call| !call.is_empty()).collect();
@@ -167,6 +168,7 @@ async fn no_data_command_exceeds_the_budget_alone_or_in_a_transaction() {
 }
 
 #[tokio::test]
+#[ignore = "memory: measures or fills the memory of a node"]
 async fn huge_replies_fail_before_they_are_built() {
     let server = Process::start();
     server.ready().await;

@@ -144,11 +144,13 @@ async fn assert_progress(cluster: Cluster, has_several_groups: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn commands_keep_pace_with_writers_in_one_group() {
     assert_progress(Cluster::single_with(|config| config.groups = 1).await, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn commands_keep_pace_with_writers_in_three_groups() {
     assert_progress(Cluster::of(3).await, true).await;
 }

@@ -135,7 +135,7 @@ async fn functions_work_in_transactions_and_survive_a_restore() {
     assert_eq!(cluster.client(0).patch("/v1/namespaces/pages", "{}").await.json(200)["db"], 1024);
     redis.call("SELECT 1024").await;
     replace(&mut redis, "return 2").await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     text(&cluster, &["backup", "create", location], b"");
     assert_eq!(redis.call("FUNCTION FLUSH").await, "+OK");

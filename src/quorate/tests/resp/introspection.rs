@@ -1,6 +1,6 @@
 //! Accuracy of server introspection: `INFO`, `CONFIG`, `COMMAND` and `ACL`.
 
-use crate::support::{Cluster, Redis, eventually};
+use crate::support::{Cluster, Redis, default_request_timeout, eventually};
 
 /// The value of a field of `INFO`.
 async fn field(redis: &mut Redis, section: &str, name: &str) -> Option<String> {
@@ -44,7 +44,7 @@ async fn info_keyspace_matches_dbsize_and_reports_expiry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn info_without_quorum_omits_key_counts() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("SET a 1").await, "+OK");
     cluster.servers.drain(1..).for_each(crate::support::Server::kill);

@@ -64,6 +64,7 @@ fn address_without_replica(cluster: &Cluster, name: &str) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn large_list_migrates_while_it_is_written() {
     let cluster = Cluster::single_with(|config| config.groups = 2).await;
     let server = &cluster.servers[0];
@@ -92,6 +93,7 @@ async fn large_list_migrates_while_it_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn large_list_is_renamed_across_groups_while_it_is_written() {
     let cluster = two_nodes().await;
     let address = address_without_replica(&cluster, "from");
@@ -124,6 +126,7 @@ async fn large_expiring_string_is_renamed_across_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn large_set_is_stored_and_moved_from_across_groups() {
     let cluster = two_nodes().await;
     let to = in_other_group(&cluster.servers[0].node, "from");
@@ -139,6 +142,7 @@ async fn large_set_is_stored_and_moved_from_across_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn dump_of_a_large_list_is_restored() {
     let cluster = Cluster::single().await;
     let server = &cluster.servers[0];

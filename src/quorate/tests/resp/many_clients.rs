@@ -36,6 +36,7 @@ async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn ten_thousand_idle_connections_use_little_memory() {
     let (first, all) = (100, allowed(9_990));
     let server = Process::start();
@@ -65,6 +66,7 @@ async fn query_once(addr: std::net::SocketAddr, command: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn closed_connections_leak_nothing() {
     const ROUNDS: usize = 3000;
     let cluster = Cluster::single().await;

@@ -42,6 +42,7 @@ async fn publish(redis: &mut Redis, published: &mut Vec<Published>, command: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for timeouts or repeated faults"]
 async fn messages_for_a_paused_node_are_delivered_late_or_disconnect_its_subscribers() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
@@ -69,6 +70,7 @@ async fn messages_for_a_paused_node_are_delivered_late_or_disconnect_its_subscri
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn thousands_of_subscribers_miss_no_message() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
@@ -92,6 +94,7 @@ async fn thousands_of_subscribers_miss_no_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn keyspace_events_arrive_exactly_once_while_leaders_change() {
     for groups in GROUP_COUNTS {
         // The rebalancer would compete with the test's transfers.

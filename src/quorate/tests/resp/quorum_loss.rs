@@ -1,12 +1,18 @@
 //! The standalone port without a quorum: only errors that client libraries recover from.
 
+use std::time::{Duration, Instant};
+
 use futures_util::future::join_all;
 
-use crate::support::{Cluster, Redis, Server, eventually, request};
+use crate::support::{Cluster, Redis, Server, default_request_timeout, eventually, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
-    let mut cluster = Cluster::of_with(3, |config| config.groups = 1).await;
+    let mut cluster = Cluster::of_with(3, |config| {
+        config.groups = 1;
+        default_request_timeout(config);
+    })
+    .await;
     let addr = cluster.servers[0].resp;
     cluster.client(0).send("PUT", "/v1/cluster/groups/1/leader", &[], r#"{"node":3}"#).await.json(200);
     cluster.servers.drain(1..).for_each(Server::kill);
@@ -39,4 +45,23 @@ async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
         let reply = redis.call(command).await;
         assert!(!reply.starts_with('-'), "{command}: {reply}");
     }
+}
+
+/// This checks only a lower bound, which holds on any machine.
+#[tokio::test(flavor = "multi_thread")]
+async fn both_protocols_wait_for_the_configured_request_timeout() {
+    const ABOVE_DEFAULT: Duration = Duration::from_secs(6);
+    let mut cluster =
+        Cluster::of_with(2, |config| (config.groups, config.request_timeout) = (1, 7_000)).await;
+    cluster.servers.remove(1).stop().await;
+    let started = Instant::now();
+    let resp = async {
+        let reply = Redis::connect(cluster.servers[0].resp).await.call("GET a").await;
+        assert!(reply.starts_with("-LOADING ") && started.elapsed() > ABOVE_DEFAULT, "{reply}");
+    };
+    let http = async {
+        let status = cluster.client(0).get("/v1/kv/default/a").await.status;
+        assert!((status == 503 || status == 504) && started.elapsed() > ABOVE_DEFAULT, "{status}");
+    };
+    tokio::join!(resp, http);
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Cluster, Redis, eventually};
+use crate::support::{Cluster, Redis, default_request_timeout, eventually};
 
 /// Returns the index of the leader of `key`'s slot, and that of another node.
 async fn leader_and_other(cluster: &Cluster, key: &str) -> (usize, usize) {
@@ -66,7 +66,7 @@ async fn cross_slot_commands_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slot_without_a_leader_is_clusterdown() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     cluster.servers.drain(1..).for_each(crate::support::Server::kill);
     let addr = cluster.servers[0].resp_cluster;
     eventually("the node detects that there is no leader", || async {

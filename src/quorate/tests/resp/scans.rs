@@ -15,6 +15,7 @@ fn page(reply: &str) -> (String, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: many keys or requests"]
 async fn pages_have_count_keys_with_any_number_of_groups() {
     for groups in [1, 16] {
         let cluster = Cluster::of_with(3, |config| config.groups = groups).await;

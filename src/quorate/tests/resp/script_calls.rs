@@ -72,6 +72,7 @@ async fn scripts_call_server_commands_without_the_noscript_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "memory: measures or fills the memory of a node"]
 async fn full_node_runs_the_scripts_that_redis_runs_up_to_a_ceiling() {
     let cluster = Cluster::single_with(|config| config.memory_max = 64 << 20).await;
     cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"none"}"#).await.json(200);

@@ -44,7 +44,7 @@ async fn starting_node_replies_loading() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn starting_node_holds_requests_until_it_can_serve_them() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let config =
         Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, groups: 1, ..fresh_config(1) };
     let starting = Starting::new().holding_requests(Duration::from_secs(3600));

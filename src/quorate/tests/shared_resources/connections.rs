@@ -28,6 +28,7 @@ async fn fill_segment(redis: &mut Redis) -> Result<(), Option<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a_token() {
     for groups in GROUP_COUNTS {
         let mut cluster = ThreeNodes::with_open_files(groups, &[], Some(OPEN_FILES)).await;
@@ -63,6 +64,7 @@ async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn node_without_free_descriptors_continues_when_it_has_some_again() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::with_open_files(groups, &["--snapshot-log=1MiB"], Some(OPEN_FILES)).await;
@@ -113,6 +115,7 @@ async fn commands_are_executed_although_their_client_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn burst_of_connections_fits_into_the_listen_backlog() {
     let somaxconn = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     let count = somaxconn.trim().parse::<usize>().unwrap().min(500);
@@ -132,6 +135,7 @@ async fn burst_of_connections_fits_into_the_listen_backlog() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs more than 1,024 open files"]
 async fn no_token_can_take_all_connections() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--resp-connections=40"]).await;

@@ -17,6 +17,7 @@ async fn transaction(redis: &mut Redis, first: &[&str], repeated: &str, count: u
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
@@ -44,6 +45,7 @@ async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
@@ -97,6 +99,7 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
 const BUSY_LOOP: &str = "for i = 1, 5000000 do end";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn script_completes_on_a_hash_whose_fields_keep_expiring() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
@@ -123,6 +126,7 @@ async fn script_completes_on_a_hash_whose_fields_keep_expiring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
@@ -160,6 +164,7 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn node_serves_others_while_it_builds_the_replies_of_a_transaction() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
@@ -182,6 +187,7 @@ async fn node_serves_others_while_it_builds_the_replies_of_a_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn subscriber_whose_patterns_take_too_long_is_disconnected() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {

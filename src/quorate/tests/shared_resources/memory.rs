@@ -23,6 +23,7 @@ fn compressed_zeros(bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "memory: measures or fills the memory of a node"]
 async fn concurrent_expanding_writes_stay_within_the_documented_memory() {
     const CLIENTS: usize = 60;
     let payload = compressed_zeros(5 * MIB);

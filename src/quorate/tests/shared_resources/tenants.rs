@@ -57,6 +57,7 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "load: keeps every core busy"]
 async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;

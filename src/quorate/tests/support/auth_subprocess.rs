@@ -9,7 +9,8 @@ use std::process::{Child, Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-use super::{Client, HttpResponse, eventually};
+use super::settings::SUBPROCESS_GROUPS;
+use super::{Client, HttpResponse, configure_process, eventually};
 
 /// A running single-node cluster. The process is killed on drop.
 pub(crate) struct AuthProcess {
@@ -26,7 +27,7 @@ impl AuthProcess {
 
     /// Starts a node with this log filter and waits until it is ready.
     pub(crate) async fn start(filter: &'static str) -> Self {
-        Self::start_in(tempfile::tempdir().unwrap(), filter).await
+        Self::start_in(quorate_test_dir::tempdir().unwrap(), filter).await
     }
 
     /// Like `start`, with the subdirectory `data` of `dir` as the data directory. It may already exist.
@@ -123,9 +124,10 @@ impl Drop for AuthProcess {
 fn spawn(dir: &Path, filter: &str) -> Child {
     let log = fs::File::create(dir.join("log")).unwrap();
     let any = "127.0.0.1:0";
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["serve", "--id=1", "--bootstrap-expect=1", "--groups=1", "--log-format=json"])
-        .args(["--resp-cluster=none", "--log-segment=4MiB", "--auth=yes", "--log", filter])
+    configure_process(&mut Command::new(env!("CARGO_BIN_EXE_quorate")))
+        .args(["serve", "--id=1", "--bootstrap-expect=1", "--log-format=json"])
+        .arg(format!("--groups={SUBPROCESS_GROUPS}"))
+        .args(["--resp-cluster=none", "--auth=yes", "--log", filter])
         .args(["--http", any, "--peer", any, "--resp", any])
         .args([Path::new("--root-token-file"), &dir.join("root")])
         .args([Path::new("--data-dir"), &dir.join("data")])

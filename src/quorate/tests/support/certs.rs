@@ -29,7 +29,7 @@ pub(crate) struct Certs {
 impl Certs {
     /// Creates a CA, a `node` certificate for localhost, and a `client` certificate.
     pub(crate) fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         // Use a unique name, or two CAs would differ only in their signatures.
         let ca = CertificateAuthority::new(&dir.path().display().to_string(), today()).unwrap();
         let certs = Self { dir, ca };

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use futures_util::FutureExt as _;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
@@ -13,6 +14,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::settings::{LOG_SEGMENT_BYTES, REQUEST_TIMEOUT_MS, SINGLE_NODE_GROUPS};
 use super::{Client, eventually};
 
 /// Number of attempts to start a cluster, in case another process takes a reserved port.
@@ -42,20 +44,19 @@ pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
 }
 
-/// Returns the configuration of a node that has no seeds and waits to be bootstrapped. Small log segments
-/// keep tests fast.
+/// Returns the configuration of a node that has no seeds and waits to be bootstrapped.
 pub(crate) fn fresh_config(id: u64) -> Config {
     let (resp, resp_cluster) = (Some(loopback()), Some(loopback()));
-    // Leaders stay where a test puts them.
-    let (log_segment, rebalance) = (4 << 20, false);
     Config {
         id,
         peer: loopback(),
         http: loopback(),
         resp,
         resp_cluster,
-        log_segment,
-        rebalance,
+        log_segment: LOG_SEGMENT_BYTES,
+        request_timeout: REQUEST_TIMEOUT_MS,
+        // Leaders stay where a test puts them.
+        rebalance: false,
         ..Config::default()
     }
 }
@@ -67,7 +68,7 @@ fn loopback() -> SocketAddr {
 impl Server {
     /// Starts a node and its listeners in a new data directory.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
+        let dir = quorate_test_dir::tempdir()?;
         let (http_listener, http) = bind(config.http).await?;
         let (resp_listener, resp) = bind(config.resp.unwrap_or_else(loopback)).await?;
         let (cluster_listener, resp_cluster) = bind(config.resp_cluster.unwrap_or_else(loopback)).await?;
@@ -152,6 +153,10 @@ impl Drop for Server {
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
+            // The RESP server and the transport refer to the node. These cycles would keep its files open until
+            // all tests have ended. The transport drops its reference before it waits for its tasks.
+            self.node.detach_adapters();
+            self.node.storage().transport.shutdown().now_or_never();
         }
     }
 }
@@ -164,7 +169,7 @@ impl Cluster {
 
     /// Starts a single-node cluster with a custom configuration.
     pub(crate) async fn single_with(configure: impl FnOnce(&mut Config)) -> Self {
-        let mut config = Config { bootstrap_expect: 1, groups: 2, ..fresh_config(1) };
+        let mut config = Config { bootstrap_expect: 1, groups: SINGLE_NODE_GROUPS, ..fresh_config(1) };
         configure(&mut config);
         let server = Server::start(config).await.unwrap();
         server.ready().await;

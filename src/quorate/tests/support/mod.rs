@@ -7,6 +7,7 @@ mod cluster;
 mod http_client;
 mod process;
 mod resp_client;
+mod settings;
 mod three_nodes;
 
 use std::time::Duration;
@@ -18,7 +19,8 @@ pub(crate) use cluster::{Cluster, Server, fresh_config};
 pub(crate) use http_client::{Client, HttpResponse};
 pub(crate) use process::Process;
 pub(crate) use resp_client::{Redis, request};
-pub(crate) use three_nodes::{GROUP_COUNTS, ThreeNodes, own_loopback};
+pub(crate) use settings::{GROUP_COUNTS, configure_process, default_request_timeout};
+pub(crate) use three_nodes::{ThreeNodes, own_loopback};
 use tokio::time::Instant;
 
 /// The root of the workspace.

@@ -9,7 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Client, eventually};
+use super::settings::SUBPROCESS_GROUPS;
+use super::{Client, configure_process, eventually};
 
 /// A running node; killed when this is dropped.
 pub(crate) struct Process {
@@ -32,7 +33,8 @@ impl Process {
 
     /// Like `start`, with additional flags.
     pub(crate) fn start_with<S: AsRef<str>>(flags: &[S]) -> Self {
-        let own = ["--groups=1"].into_iter();
+        let groups = format!("--groups={SUBPROCESS_GROUPS}");
+        let own = [groups.as_str()].into_iter();
         Self::run(&own.chain(flags.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
     }
 
@@ -56,12 +58,11 @@ impl Process {
 
     /// Runs a command that ends with `quorate serve` and its addresses.
     pub(crate) fn spawn(mut command: Command) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut child = command
-            .args(["--log-format=json", "--log-segment=4MiB", "--data-dir"])
+        let dir = quorate_test_dir::tempdir().unwrap();
+        let mut child = configure_process(&mut command)
+            .args(["--log-format=json", "--data-dir"])
             .arg(dir.path())
             .env_remove("QUORATE_LOG")
-            .env("QUORATE_SHUTDOWN_DELAY", "0")
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();

@@ -9,9 +9,6 @@ use tempfile::NamedTempFile;
 
 use super::{AuthCluster, Client, HttpResponse, Process, Redis, eventually};
 
-/// The numbers of groups with which each such test runs.
-pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
-
 /// Returns a loopback address that nothing else uses, so that its ports are free and stay free during a restart.
 pub(crate) fn own_loopback() -> Ipv4Addr {
     static CLUSTERS: AtomicU8 = AtomicU8::new(0);
@@ -44,7 +41,7 @@ impl ThreeNodes {
         let limit = open_files.map_or_else(String::new, |limit| format!("ulimit -n {limit} && "));
         let mut nodes = Vec::new();
         for id in 1..=3 {
-            let mut command = Command::new("sh");
+            let mut command = Command::new("/bin/sh");
             command.args([
                 "-c",
                 &format!("{limit}exec \"$@\""),

@@ -63,7 +63,7 @@ async fn allocations(shared: &RespShared, command: &'static str) -> usize {
 /// An allocation and its release take about 100 instructions, which is almost 1 % of a `GET`.
 #[tokio::test]
 async fn request_makes_few_allocations() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (node, resp) = start_node(dir.path()).await;
     let budgets = [
         ("SET k v", 4),

@@ -30,7 +30,7 @@ struct Disk {
 impl Disk {
     /// With entries from 3 on, one of each of these terms, and a vote in `voted`.
     async fn with(terms: &[u64], voted: u64) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = quorate_test_dir::tempdir().unwrap();
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
         let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
         let deps = GroupDeps {

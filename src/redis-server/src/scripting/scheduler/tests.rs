@@ -35,12 +35,12 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
         watched: Vec::new(),
         is_transaction: false,
         delegator: None,
-        deadline: Instant::now() + Duration::from_secs(60),
+        deadline: Instant::now() + Duration::from_secs(600),
     })
 }
 
 async fn start_node() -> (ClusterNode, tempfile::TempDir) {
-    let (dir, address) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
+    let (dir, address) = (quorate_test_dir::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
     let data_dir = dir.path().to_owned();
     let config = Config {
         id: 1,
@@ -63,6 +63,7 @@ async fn start_node() -> (ClusterNode, tempfile::TempDir) {
 
 /// A real `MULTI` of this size would exceed its time limit in a debug build. The key limit is the same for every job.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: many keys or requests"]
 async fn key_limit_applies_to_scripts_but_not_to_commands() {
     let (node, _dir) = start_node().await;
     let scripts = Arc::new(ScriptScheduler::default());

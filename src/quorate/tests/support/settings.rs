@@ -1,0 +1,31 @@
+//! The settings that all fixtures share, in this process and in subprocesses.
+
+use std::process::Command;
+
+use quorate_common::config::Config;
+
+/// The data groups of a single node in this process. A larger cluster has one for each node.
+pub(super) const SINGLE_NODE_GROUPS: u32 = 2;
+/// The data groups of a single node in a subprocess.
+pub(super) const SUBPROCESS_GROUPS: u32 = 1;
+/// The numbers of groups with which each test of three processes runs.
+pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
+/// A starting node fills two segments with zeros.
+pub(super) const LOG_SEGMENT_BYTES: u64 = 4 << 20;
+/// Only a failing test reaches this timeout, even with unoptimised nodes on a busy machine.
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 60_000;
+
+/// Restores the server's request timeout, for a test that waits for it.
+pub(crate) fn default_request_timeout(config: &mut Config) {
+    config.request_timeout = Config::default().request_timeout;
+}
+
+/// Applies the shared settings to a node's process. Its flags take precedence.
+pub(crate) fn configure_process(command: &mut Command) -> &mut Command {
+    command
+        .env("QUORATE_LOG_SEGMENT", LOG_SEGMENT_BYTES.to_string())
+        .env("QUORATE_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT_MS}ms"))
+        .env("QUORATE_SHUTDOWN_DELAY", "0")
+        // If sled finds the `sync` command, it waits for every disk of the machine. These nodes lose no power.
+        .env("PATH", "/nonexistent")
+}
