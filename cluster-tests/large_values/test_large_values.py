@@ -144,9 +144,7 @@ def test_batches(case):
     with (
         case.probed_cluster() as cluster,
         contextlib.closing(
-            redis.MeasuredRedis(
-                port=cluster.port, socket_timeout=REPLY_SECONDS_MAX, protocol=2, retry=Retry(NoBackoff(), 0)
-            )
+            redis.Redis(port=cluster.port, socket_timeout=REPLY_SECONDS_MAX, protocol=2, retry=Retry(NoBackoff(), 0))
         ) as client,
     ):
         with cluster.step("set_many of 10,000 keys") as connection:
