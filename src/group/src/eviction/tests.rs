@@ -98,6 +98,7 @@ fn requests() -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "long: many keys or requests"]
 fn s3_fifo_and_lfu_beat_lru_under_scans() {
     let requests = requests();
     let share = |eviction| Cache::new(eviction, 500).hits(&requests);

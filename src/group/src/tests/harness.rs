@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::raft::VoteRequest;
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
@@ -52,6 +53,16 @@ struct Replica {
 pub(super) struct TestGroup {
     replicas: BTreeMap<NodeId, Replica>,
     _dir: TempDir,
+}
+
+impl Drop for TestGroup {
+    /// A group and its transport refer to each other, which would keep their files open until all tests have ended.
+    fn drop(&mut self) {
+        for replica in self.replicas.values() {
+            // The transport drops its reference before it waits for its tasks.
+            replica.deps.transport.shutdown().now_or_never();
+        }
+    }
 }
 
 impl TestGroup {
