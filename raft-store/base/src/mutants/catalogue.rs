@@ -167,6 +167,16 @@ catalogue! {
         "a commit record is deleted before all participants have finished",
     66 ReuseTxnId "reuse-txn-id"
         "all attempts of a transaction have the same id",
+    67 ReservedPosition "reserved-position"
+        "a group's position includes the writes of transactions that are only prepared",
+    68 DeleteAbsentLeavesNoIntent "delete-absent-leaves-no-intent"
+        "a transaction that deletes a missing key keeps its cached absence and its fill lease",
+    69 StaggeredCheckpoints "staggered-checkpoints"
+        "the groups take their checkpoints for a backup at different points in time",
+    70 PopIgnoresOtherKeys "pop-ignores-other-keys"
+        "a pop from several keys writes one of them without a condition on the others",
+    71 ValidateScriptOnce "validate-script-once"
+        "a read-only script validates its reads once, although it may have read a write intent",
 }
 
 impl Mutant {
@@ -207,6 +217,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=66));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=71));
     }
 }
