@@ -14,7 +14,7 @@ use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch,
 };
-use quorate_state::map::ValuePart;
+use quorate_state::map::{Revision, ValuePart};
 use quorate_util::outcome::Outcome as ErrorOutcome;
 use tokio::time::Instant;
 
@@ -141,7 +141,7 @@ fn condition(expect: &Expect) -> Condition {
         Expect::Absent => Condition::Absent,
         Expect::Present => Condition::Present,
         Expect::Version(version) => Condition::Version(*version),
-        Expect::AbsentSince(version) => Condition::AbsentSince(*version),
+        Expect::AbsentSince(version) => Condition::AbsentSince(Revision::earliest_with(*version)),
         // Quorate only compares versions. Version 0 never exists, so the operation fails cleanly.
         Expect::Value(_) => Condition::Version(0),
     }

@@ -335,7 +335,7 @@ impl Latches {
         let writes: Vec<Command> = keys.iter().map(write).collect();
         let is_locked = || {
             let map = self.leadership.map.read();
-            writes.iter().any(|write| map.txns().is_blocked_by_lock(write))
+            writes.iter().any(|write| map.view().is_blocked_by_lock(write))
         };
         if is_locked() {
             let _waiting = self.hold_back_prepares(keys.to_vec());
@@ -400,9 +400,7 @@ impl Latches {
 
     /// Returns whether commands would meet a lock if they were proposed now.
     fn stays_locked(&self, commands: &[Command]) -> bool {
-        if commands.iter().any(|command| self.would_delay_expiry(command)) {
-            return true;
-        }
+        let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
         if invalidations_in(commands).next().is_some() {
             let locked = map.txns().locked_keys_in(&SlotSet::all());
@@ -411,19 +409,7 @@ impl Latches {
             }
         }
         let finishing = self.batcher.cleanup.finishing();
-        commands.iter().any(|command| map.txns().stays_blocked(command, |id| finishing.contains(&id)))
-    }
-
-    /// Returns whether a prepare would share the read lock of a key whose deadline has passed. A locked key does not
-    /// expire, so overlapping readers could keep it alive forever.
-    fn would_delay_expiry(&self, command: &Command) -> bool {
-        if !is_prepare(command) {
-            return false;
-        }
-        let (now_ms, map) = (self.leadership.now_ms(), self.leadership.map.read());
-        let is_undecided = |key: &Key, time_ms: u64| map.view().undecided_since(key, time_ms).is_some();
-        // At time 0, only a write intent counts. The state machine checks those.
-        command.keys().any(|key| is_undecided(key, now_ms) && !is_undecided(key, 0))
+        commands.iter().any(|command| map.view().stays_blocked(command, now_ms, |id| finishing.contains(&id)))
     }
 
     /// Also returns if the replica stops.

@@ -135,9 +135,9 @@ struct EntryAndStamp<'a> {
 }
 
 impl EntryAndStamp<'_> {
-    /// Returns whether the entry and its stamp were read at the same version of the group.
+    /// Returns whether the entry and its stamp were read at the same revision of the group.
     fn is_consistent(&self) -> bool {
-        (self.entry.group, self.entry.version) == (self.stamp.group, self.stamp.version)
+        (self.entry.group, self.entry.revision) == (self.stamp.group, self.stamp.revision)
     }
 
     fn state(&self, cluster: &Bytes, deleted: Option<KnownDeletion>, only_gone: bool) -> MirroredState {
@@ -145,7 +145,8 @@ impl EntryAndStamp<'_> {
         let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
         let gone = match &self.entry.entry {
             Some(_) => deleted.map_or(0, |deleted| deleted.version),
-            None => self.entry.version,
+            // The read has waited for any write intent, so the key's next version is higher.
+            None => self.entry.revision.0,
         };
         match (&self.entry.entry, here.max(deletion.clone())) {
             (Some(entry), Some(rank)) if Some(&rank) != deletion.as_ref() => {

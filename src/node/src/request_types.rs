@@ -6,7 +6,7 @@ use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_state::command::{Condition, Reply};
-use quorate_state::map::{Entry, KeyRead, ValuePart};
+use quorate_state::map::{Entry, KeyRead, Revision, ValuePart};
 
 pub use quorate_common::Few;
 pub use quorate_common::config::Consistency;
@@ -50,11 +50,11 @@ pub struct ReadOk {
     pub group: GroupId,
     /// The entry, or `None` if it is absent or expired.
     pub entry: Option<Entry>,
-    /// The group's version at the time of the read. For an absent key, this is the argument to
+    /// The group's revision at the time of the read. For an absent key, this is the argument to
     /// `Condition::AbsentSince`.
-    pub version: u64,
-    /// The version at which a cross-group transaction last committed in the group.
-    pub last_cross_group_commit: u64,
+    pub revision: Revision,
+    /// The revision at which a cross-group transaction last committed in the group.
+    pub last_cross_group_commit: Revision,
     /// The group time of the read, in ms. The entry expires `deadline - time_ms` later.
     pub time_ms: u64,
     /// The consistency level of the read.
@@ -65,20 +65,28 @@ pub struct ReadOk {
 }
 
 impl ReadOk {
-    /// Returns the result of a read within a transaction, which does not report its group's version.
+    /// Returns the result of a read within a transaction, which does not report its group's revision.
     pub(crate) fn of_txn(
         group: GroupId,
         entry: Option<Entry>,
         time_ms: u64,
         consistency: Consistency,
     ) -> Self {
-        let version = entry.as_ref().map_or(0, |entry| entry.version);
-        Self { group, entry, version, last_cross_group_commit: 0, time_ms, consistency, staleness_ms: None }
+        let revision = Revision::earliest_with(entry.as_ref().map_or(0, |entry| entry.version));
+        Self {
+            group,
+            entry,
+            revision,
+            last_cross_group_commit: Revision(0),
+            time_ms,
+            consistency,
+            staleness_ms: None,
+        }
     }
 
     /// Returns the condition that the key has not changed since this read.
     pub fn unchanged(&self) -> Condition {
-        let absent = Condition::AbsentSince(self.version);
+        let absent = Condition::AbsentSince(self.revision);
         self.entry.as_ref().map_or(absent, |entry| Condition::Version(entry.version))
     }
 }

@@ -7,7 +7,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
-use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, SlotSet, TtlPolicy, ValuePart};
+use crate::map::{
+    CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, Revision, SlotSet, TtlPolicy, ValuePart,
+};
 
 /// Returns a proptest configuration with a quarter of `full` cases, or with all of them if `FULL_TESTS` is set.
 /// `PROPTEST_CASES` overrides both.
@@ -82,7 +84,7 @@ fn condition() -> impl Strategy<Value = Condition> {
         1 => Just(Condition::Absent),
         1 => Just(Condition::Present),
         2 => (0..40u64).prop_map(Condition::Version),
-        2 => (0..40u64).prop_map(Condition::AbsentSince),
+        2 => (0..40u64).prop_map(Revision).prop_map(Condition::AbsentSince),
         1 => Just(Condition::StringOrAbsent),
         1 => (0..40u64).prop_map(Condition::TagsSince),
     ]
@@ -110,7 +112,7 @@ fn expiry() -> impl Strategy<Value = Expiry> {
 }
 
 /// Returns a command that sets TTL policies, often to an empty table.
-fn set_ttl_policies() -> impl Strategy<Value = Command> {
+pub(crate) fn set_ttl_policies() -> impl Strategy<Value = Command> {
     let policy = (option::of(ttl_ms()), option::of(ttl_ms()), 0..=JITTER_PERCENT_MAX);
     let policy = policy.prop_map(|(default_ms, max_ms, jitter_percent)| TtlPolicy {
         default_ms,
@@ -237,7 +239,7 @@ fn commit_step() -> impl Strategy<Value = Command> {
 }
 
 /// Returns a command that may be part of a transaction or a branch.
-fn keyed() -> impl Strategy<Value = Command> {
+pub(crate) fn keyed() -> impl Strategy<Value = Command> {
     prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 10 => on_fields(), 4 => on_stream(), 3 => move_element(), 3 => store()]
 }
 
@@ -266,7 +268,7 @@ fn on_collection() -> impl Strategy<Value = Command> {
 }
 
 /// Returns a command on the deadlines of a few hash fields.
-fn on_fields() -> impl Strategy<Value = Command> {
+pub(crate) fn on_fields() -> impl Strategy<Value = Command> {
     let lines = prop::sample::select(vec![
         "hsetex TTL always a 1 b 2",
         "hsetex TTL fnx c 3",

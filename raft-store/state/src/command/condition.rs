@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Rejection;
 use crate::collection::CollectionKind;
+use crate::map::Revision;
 
 /// The precondition of a command, evaluated when the command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -17,9 +18,9 @@ pub enum Condition {
     Present,
     /// The key is present with exactly this version: compare-and-set.
     Version(u64),
-    /// The key is absent, and has been absent ever since the group had this version. The check also fails if
+    /// The key is absent, and has been absent ever since this revision. The check also fails if
     /// another key of the slot was written and removed since then.
-    AbsentSince(u64),
+    AbsentSince(Revision),
     /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
     StringOrAbsent,
     /// The key is absent or is a collection of this type. Any other value is rejected with [`Rejection::WrongType`].
@@ -42,7 +43,7 @@ impl Condition {
             Self::Absent => current.is_none(),
             Self::Present => current.is_some(),
             Self::Version(version) => current == Some(version),
-            Self::AbsentSince(version) => current.is_none() && tombstone_version() <= version,
+            Self::AbsentSince(revision) => current.is_none() && tombstone_version() <= revision.0,
         };
         if is_met { Ok(()) } else { Err(Rejection::VersionMismatch { current }) }
     }
@@ -66,8 +67,8 @@ mod tests {
         assert_eq!(check(Condition::Version(3), Some(3)), Ok(()));
         assert_eq!(check(Condition::Version(3), Some(4)), mismatch(Some(4)));
         assert_eq!(check(Condition::Version(3), None), mismatch(None));
-        assert_eq!(check(Condition::AbsentSince(5), None), Ok(()));
-        assert_eq!(check(Condition::AbsentSince(4), None), mismatch(None));
-        assert_eq!(check(Condition::AbsentSince(5), Some(3)), mismatch(Some(3)));
+        assert_eq!(check(Condition::AbsentSince(Revision(5)), None), Ok(()));
+        assert_eq!(check(Condition::AbsentSince(Revision(4)), None), mismatch(None));
+        assert_eq!(check(Condition::AbsentSince(Revision(5)), Some(3)), mismatch(Some(3)));
     }
 }

@@ -4,7 +4,7 @@ use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CommandKind, Condition, Rejection, Reply};
-use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush, revoke_fill_lease};
+use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush};
 
 /// Remove a key. A missing key is not an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ impl CommandKind for Delete {
         if deleted {
             map.keyspace.delete(at);
         } else {
-            revoke_fill_lease(&mut map.keyspace, at);
+            map.keyspace.delete_absent(at);
         }
         Ok(Reply::Deleted { deleted, version: map.version() })
     }

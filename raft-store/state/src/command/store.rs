@@ -9,7 +9,7 @@ use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, 
 use crate::collection::{
     Collection, CollectionKind, CollectionReply, Combination, Members, SetOperation, zrange_ranks,
 };
-use crate::map::{Change, KeyLocation, RecordValue, TtlMap, revoke_fill_lease};
+use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 use crate::reply_budget::ReplyBudget;
 
 /// Replace a key of any type, and its deadline, with the result of a query. An empty result deletes the key. The reply
@@ -157,7 +157,7 @@ impl CommandKind for Store {
         } else if replaced.is_some() {
             map.keyspace.delete(at);
         } else {
-            revoke_fill_lease(&mut map.keyspace, at);
+            map.keyspace.delete_absent(at);
         }
         Ok(Reply::Collection(reply.encode()))
     }

@@ -15,11 +15,12 @@ use quorate_base::mutant;
 use quorate_base::slot::Slot;
 
 use super::active_expiry::remove_expired;
+use super::keyspace::KeyWrite;
 use super::leaf::FoundRecord;
 use super::lookup::PREFETCH_BATCH;
 use super::migration::source::finish_release;
 use super::record::{RecordValue, Stamp};
-use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, revoke_fill_lease, used_slots};
+use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, used_slots};
 use crate::command::{
     Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TaggedProposal, TxnId,
     Written,
@@ -171,7 +172,7 @@ impl TtlMap {
             self.finish_txn(lock, false);
             self.keeps_due_fields = true;
         }
-        !self.txns.is_blocked_by_lock(command) && self.expire_fields_within(command, field_budget)
+        !self.view().is_blocked_by_lock(command) && self.expire_fields_within(command, field_budget)
     }
 
     /// Returns the work of the last log entry plus the stored data that it copied, in bytes.
@@ -189,6 +190,7 @@ impl TtlMap {
         self.keyspace.advance(entry.time_ms(), entry.wall_ms());
         let now_ms = self.keyspace.time_ms();
         self.sessions.expire(now_ms);
+        self.txns.purge_aborts(now_ms);
         let mut refused = BTreeSet::new();
         for proposal in proposals {
             if !self.sessions.admit(proposal, now_ms) {
@@ -201,7 +203,7 @@ impl TtlMap {
     /// Applies the commands of a transaction in order, all on the current budget.
     pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
         self.apply_each(commands, |map, _, command, at| {
-            if map.txns.is_blocked_by_lock(command) {
+            if map.view().is_blocked_by_lock(command) {
                 Reply::Rejected(Rejection::Locked)
             } else {
                 command.apply(at, map)
@@ -293,12 +295,11 @@ impl TtlMap {
         let deadline = self.keyspace.cap_deadline(at, deadline);
         let version = self.keyspace.next_version();
         let is_lock = is_lock && deadline.is_some();
-        revoke_fill_lease(&mut self.keyspace, at);
         if created {
             self.events.emit(at.key, EventClass::New, "new");
         }
         let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
-        self.keyspace.put(at, &stamp, content, value, created);
+        self.keyspace.install(at, KeyWrite::Put { stamp: &stamp, content, value, created });
         Ok(Written { version, created, deadline, value: None, len: len as u64 })
     }
 
@@ -338,8 +339,7 @@ impl TtlMap {
         } else {
             self.incoming.drop_staged(Some(id), &mut self.keyspace);
         }
-        let released =
-            self.txns.finish(id, commits, &mut self.keyspace, &self.invalidations, &mut self.events);
+        let released = self.txns.finish(id, commits, &mut self.keyspace, &mut self.events);
         if let Some(slots) = released {
             finish_release(&slots, commits, &mut self.keyspace);
         }

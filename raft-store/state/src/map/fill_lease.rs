@@ -8,18 +8,23 @@
 use quorate_base::key::FILL_LEASES;
 use quorate_base::mutant;
 
+use super::keyspace::KeyWrite;
 use super::{KeyLocation, KeyRef, Keyspace};
 
 pub(super) fn has_fill_leases(keyspace: &Keyspace) -> bool {
     keyspace.slots().usage().has_from(FILL_LEASES)
 }
 
-pub(crate) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
+pub(super) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
     if !has_fill_leases(keyspace) || mutant!(KeepFillLease) || at.key.namespace >= FILL_LEASES {
         return;
     }
     let lease = KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key };
-    keyspace.remove_unlocked(lease.into());
+    let lease = KeyLocation::from(lease);
+    // The removal has the lease's own version, because the same commit may go on to write a marker with a reserved one.
+    if let Some(version) = keyspace.find(lease).map(|found| found.record.stamp.version) {
+        keyspace.install(lease, KeyWrite::Delete { version });
+    }
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::borrow::Cow;
 use quorate_base::limits::{DEADLINE_MS_MAX, IMPORTED_VERSION_MAX};
 use quorate_base::mutant;
 
+use super::fill_lease::revoke_fill_lease;
 use super::keyspace::BulkLoad;
 use super::lookup::PREFETCH_BATCH;
-use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap, revoke_fill_lease};
+use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap};
 use crate::command::{Import, Rejection, Reply};
 
 impl TtlMap {

@@ -4,20 +4,24 @@
 //! change feed in step with the slot tables. It stores entries but does not decide whether they are visible:
 //! that also depends on transactions and invalidations (see [`KeyView`](super::KeyView)).
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
+use quorate_base::mutant;
 use quorate_base::slot::Slot;
 
 use super::field_expiry::FieldIndex;
+use super::fill_lease::revoke_fill_lease;
 use super::leaf::{EntrySummary, NewEntry};
 use super::record::{INLINE_VALUE_BYTES_MAX, LargeValue, put_head};
 use super::{
-    ChangeFeed, ChangeKind, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord, KeyLocation, Record,
-    RecordValue, RemovalCause, SlotSet, SlotTable, Slots, SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
+    ChangeFeed, ChangeKind, ChangeRecord, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord,
+    KeyLocation, Record, RecordValue, RemovalCause, Revision, SlotSet, SlotTable, Slots, SlotsBuilder, Stamp,
+    TtlPolicies, Usage, usage,
 };
 use crate::collection::Collection;
 use crate::command::Content;
@@ -42,6 +46,27 @@ pub struct Keyspace {
     scratch: Vec<u8>,
     dirty_keys: DirtyKeys,
     change_feed: ChangeFeed,
+    /// In a scratch map, the keys that commands have deleted. Its entries alone do not show all of them.
+    deletions: Option<BTreeMap<Key, Deletion>>,
+}
+
+/// What a client's write does to one key; see [`Keyspace::install`].
+pub(super) enum KeyWrite<'a> {
+    /// Stores an entry, as [`Keyspace::put`] does.
+    Put { stamp: &'a Stamp, content: &'a Content, value: RecordValue<'a>, created: bool },
+    /// Removes the key. Its next entry will have a higher version than this.
+    Delete { version: u64 },
+    /// Deletes a key that is absent. That is no change to the key, but shows that its origin has changed.
+    DeleteAbsent,
+}
+
+/// How a key of a scratch map was deleted.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Deletion {
+    /// Its last entry was removed at this version.
+    Removed(u64),
+    /// It was absent each time.
+    Absent,
 }
 
 /// The replicated state of a keyspace besides its entries.
@@ -179,6 +204,10 @@ impl Keyspace {
         self.header.version
     }
 
+    pub(super) fn revision(&self) -> Revision {
+        Revision(self.header.version)
+    }
+
     pub(super) fn stats(&self) -> MapStats {
         let (keys, bytes) = (self.slots.key_count(), self.slots.bytes());
         let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
@@ -287,6 +316,33 @@ impl Keyspace {
         head.epoch
     }
 
+    /// Makes a client's write visible, with all its side effects. Commands and write intents both take effect here.
+    #[inline(always)]
+    pub(super) fn install(&mut self, at: KeyLocation<'_>, write: KeyWrite<'_>) {
+        revoke_fill_lease(self, at);
+        match write {
+            KeyWrite::Put { stamp, content, value, created } => self.put(at, stamp, content, value, created),
+            KeyWrite::Delete { version } => {
+                self.remove(at);
+                self.record_removal_as(at, version, RemovalCause::Delete);
+            }
+            KeyWrite::DeleteAbsent => {
+                if let Some(deletions) = &mut self.deletions {
+                    deletions.entry(at.key.to_key()).or_insert(Deletion::Absent);
+                }
+            }
+        }
+    }
+
+    /// Makes a scratch keyspace remember its deletions for [`Self::deletion`].
+    pub(super) fn track_deletions(&mut self) {
+        self.deletions = Some(BTreeMap::new());
+    }
+
+    pub(super) fn deletion(&self, key: &Key) -> Option<Deletion> {
+        self.deletions.as_ref()?.get(key).copied()
+    }
+
     /// Stores an entry. If the key counts as created but replaces an entry, that entry was expired and not
     /// removed yet.
     pub(super) fn put(
@@ -302,18 +358,18 @@ impl Keyspace {
         let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
         if old.is_some() && created {
             self.header.expired_total += 1;
-            self.record_removal(at, RemovalCause::Expire);
+            self.record_removal_as(at, stamp.version.saturating_sub(1), RemovalCause::Expire);
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
         self.expiry_index.change(at, old.and_then(|old| old.deadline), stamp.deadline);
         self.reindex_fields(at, old.and_then(|old| old.field_deadline), content.field_deadline());
     }
 
-    /// Stores exactly this entry, with its version and times.
-    pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool, created: bool) {
+    /// Copies an entry to a scratch keyspace, with its version and times.
+    pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool) {
         let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
         let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
-        self.put(at, &stamp, &content, RecordValue::Owned(value), created);
+        self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
     /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it changed.
@@ -348,9 +404,13 @@ impl Keyspace {
     /// Removes an existing key and increments the version, so the key gets a higher version if it is
     /// recreated.
     pub(crate) fn delete(&mut self, at: KeyLocation<'_>) {
-        self.next_version();
-        self.remove(at);
-        self.record_removal(at, RemovalCause::Delete);
+        let version = self.next_version();
+        self.install(at, KeyWrite::Delete { version });
+    }
+
+    /// Deletes a key that is absent, expired or invalidated.
+    pub(crate) fn delete_absent(&mut self, at: KeyLocation<'_>) {
+        self.install(at, KeyWrite::DeleteAbsent);
     }
 
     /// Removes an unlocked key if it exists, and records the deletion.
@@ -514,11 +574,23 @@ impl Keyspace {
     }
 
     pub(super) fn record_bulk_change(&mut self, kind: ChangeKind, version: u64) {
-        self.change_feed.record(version, self.header.time_ms, kind);
+        self.record_change(kind, version);
+    }
+
+    fn record_change(&mut self, kind: ChangeKind, version: u64) {
+        let revision = if mutant!(ReservedPosition) { Revision(version) } else { self.revision() };
+        self.change_feed.record(ChangeRecord { kind, version, revision, time_ms: self.header.time_ms });
     }
 
     fn record_removal(&mut self, at: KeyLocation<'_>, cause: RemovalCause) {
-        self.record_key_change(at, self.version(), |key| ChangeKind::Removed(key, cause));
+        self.record_removal_as(at, self.version(), cause);
+    }
+
+    fn record_removal_as(&mut self, at: KeyLocation<'_>, version: u64, cause: RemovalCause) {
+        if let Some(deletions) = &mut self.deletions {
+            deletions.insert(at.key.to_key(), Deletion::Removed(version));
+        }
+        self.record_key_change(at, version, |key| ChangeKind::Removed(key, cause));
     }
 
     fn record_key_change(
@@ -529,7 +601,7 @@ impl Keyspace {
     ) {
         if self.change_feed.is_enabled() && self.owns(at.slot) {
             let kind = make_kind(self.change_feed.copy_key(at));
-            self.change_feed.record(version, self.header.time_ms, kind);
+            self.record_change(kind, version);
         }
     }
 }

@@ -40,7 +40,7 @@ impl<'a> KeyView<'a> {
         if !self.serves(at) || self.txns.has_write_intent(at) {
             return None;
         }
-        let absent = Condition::AbsentSince(self.keyspace.version());
+        let absent = Condition::AbsentSince(self.keyspace.revision());
         Some(self.visible(at).map_or(absent, |found| Condition::Version(found.record.stamp.version)))
     }
 

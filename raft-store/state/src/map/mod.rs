@@ -48,6 +48,7 @@ mod read_result;
 mod record;
 mod replay;
 mod retained;
+mod revision;
 mod scan;
 mod sessions;
 mod slot_set;
@@ -69,7 +70,6 @@ pub use byte_range::IndexRange;
 pub use deferred_read::{DeferredRead, KeyRead, ViewHandle};
 pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
-pub(crate) use fill_lease::revoke_fill_lease;
 pub(crate) use flush::flush;
 pub use invalidation::{InvalidatedKeys, InvalidationTable};
 pub(crate) use invalidation::{invalidated, put_invalidated};
@@ -87,6 +87,7 @@ use quorate_base::key::Key;
 pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;
+pub use revision::Revision;
 pub use scan::{KeyPage, Position, ScanRequest, SlotSpan, slot_spans};
 pub(crate) use sessions::Sessions;
 pub use slot_set::{SlotSet, put_slot_set, slot_set};
@@ -286,7 +287,12 @@ impl TtlMap {
         self.keyspace.wall_ms()
     }
 
-    /// Returns the group's mutation counter.
+    /// Returns the position of this state in the group's history.
+    pub fn revision(&self) -> Revision {
+        self.keyspace.revision()
+    }
+
+    /// Returns the highest version that the group has assigned, including those of write intents.
     pub fn version(&self) -> u64 {
         self.keyspace.version()
     }

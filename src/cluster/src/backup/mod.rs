@@ -266,7 +266,7 @@ impl Backups {
         let map = replica.map().read();
         // A prepared transaction may have committed already.
         let has_prepared = map.txns().has_prepared_txns() && !mutant!(BackupIgnoresPrepared);
-        Ok(!has_prepared && map.txns().last_commit() <= version)
+        Ok(!has_prepared && map.txns().last_commit().0 <= version)
     }
 
     async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {

@@ -90,7 +90,7 @@ impl ReplicaGc {
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
         let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
         let found = self.requests.reader.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
-        found.is_ok_and(|found| SkipVersions::before(found.reading.version) > version)
+        found.is_ok_and(|found| SkipVersions::before(found.reading.revision.0) > version)
     }
 
     /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.

@@ -10,7 +10,7 @@ use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use quorate_state::command::{Command, Rejection, Replies, Reply, Txn, put_replies};
-use quorate_state::map::{Lookup, ValuePart};
+use quorate_state::map::{Lookup, Revision, ValuePart};
 use quorate_util::outcome::Outcome;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -195,8 +195,8 @@ async fn read_with_lost_response_is_retried() {
     let single = SingleNode::start().await;
     let reading = QueryResult {
         time_ms: 9,
-        version: 1,
-        last_txn_version: 0,
+        revision: Revision(1),
+        last_commit: Revision(0),
         output: QueryOutput::Keys(vec![Lookup::Miss]),
     };
     let found = GroupResponse { reading, staleness_ms: None };

@@ -6,7 +6,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_node::rpc;
 use quorate_node::rpc::{GroupRead, GroupResponse};
-use quorate_state::map::{Lookup, ValuePart};
+use quorate_state::map::{Lookup, Revision, ValuePart};
 
 use super::fakes::*;
 
@@ -15,7 +15,12 @@ const SECOND: Duration = Duration::from_secs(1);
 fn state(version: u64) -> GroupResponse {
     let findings = QueryOutput::Keys(vec![Lookup::Miss]);
     GroupResponse {
-        reading: QueryResult { time_ms: 9, version, last_txn_version: 0, output: findings },
+        reading: QueryResult {
+            time_ms: 9,
+            revision: Revision(version),
+            last_commit: Revision(0),
+            output: findings,
+        },
         staleness_ms: None,
     }
 }

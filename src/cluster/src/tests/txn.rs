@@ -26,7 +26,7 @@ pub(super) fn one_of_each_group(node: &ClusterNode) -> Vec<Key> {
     groups.map(first).collect()
 }
 
-fn set(key: &Key, value: &str) -> Command {
+pub(super) fn set(key: &Key, value: &str) -> Command {
     harness::set(std::str::from_utf8(key.user_key()).unwrap(), value.to_owned())
 }
 

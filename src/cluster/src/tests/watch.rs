@@ -13,12 +13,13 @@ use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
-use quorate_state::command::{Command, Condition, Delete};
+use quorate_state::command::{Command, Condition, Delete, TxnId};
 use quorate_state::map::ChangeKind;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fakes::{key, within};
+use super::fakes::{SingleNode, key, within};
 use super::harness::{LONG, TestCluster, set, write};
+use super::txn::{one_of_each_group, prepare};
 use crate::ClusterNode;
 
 const KEYS: usize = 60;
@@ -268,4 +269,40 @@ async fn reset_does_not_move_the_cursor_back_in_another_group() {
     let mut watcher = cluster.at(1).watches().watch(everything(), Some(cursor));
     assert!(matches!(timeout(LONG, watcher.next()).await, Ok(WatchEvent::Reset)));
     assert!(BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap().starts_with(&ahead));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
+    /// Enough events to span several of the dispatcher's confirmations.
+    const PROGRESS_EVENTS: usize = 8;
+    let single = SingleNode::start().await;
+    let (node, id) = (&single.node, TxnId(1));
+    let keys = one_of_each_group(node);
+    let mut watcher = node.watches().watch(WatchSpec { prefix: Vec::new(), ..everything() }, None);
+    watcher.begin().await;
+    let mut next = async || timeout(LONG, watcher.next()).await.unwrap();
+    let heartbeats = node.control.requests.resolver.send_txn_heartbeats(id);
+    prepare(node, id, &keys[0]).await;
+    prepare(node, id, &keys[2]).await;
+    let committed = Instant::now();
+    for _ in 0..PROGRESS_EVENTS {
+        let event = next().await;
+        assert!(matches!(event, WatchEvent::Progress(at) if at < committed), "{event:?}");
+    }
+
+    write(node, super::txn::set(&keys[1], "unrelated")).await.unwrap();
+    let (mut heartbeats, mut changes) = (Some(heartbeats), 0);
+    loop {
+        assert!(committed.elapsed() < LONG, "the feed has stalled after {changes} changes");
+        match next().await {
+            WatchEvent::Changed(_) => {
+                changes += 1;
+                // The groups now resolve the transaction.
+                drop(heartbeats.take());
+            }
+            WatchEvent::Progress(at) if at >= committed => break,
+            _ => {}
+        }
+    }
+    assert_eq!(changes, 3);
 }

@@ -12,7 +12,9 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::mutant;
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
-use quorate_state::map::{Entry, KeyPage, KeyRead, Lookup, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart};
+use quorate_state::map::{
+    Entry, KeyPage, KeyRead, Lookup, Revision, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,
+};
 use tokio::time::Instant;
 
 use super::{LeadershipProof, ReadIndexError, Reads};
@@ -36,15 +38,15 @@ pub enum GroupQuery<K = Key> {
     Changes(ChangesAfter),
 }
 
-/// The result of a query, and the state it was read from. The time and both versions are monotonic.
+/// The result of a query, and the state it was read from. The time and both revisions are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResult {
     /// The group time, in ms.
     pub time_ms: u64,
-    /// The version of the last change.
-    pub version: u64,
-    /// The version of the last cross-group commit.
-    pub last_txn_version: u64,
+    /// The position of the state in the group's history.
+    pub revision: Revision,
+    /// The revision of the last cross-group commit.
+    pub last_commit: Revision,
     /// The data that the query read.
     pub output: QueryOutput,
 }
@@ -254,8 +256,8 @@ impl Reads {
         let output = output.unwrap_or(QueryOutput::NotOwner);
         QueryResult {
             time_ms: map.time_ms(),
-            version: map.version(),
-            last_txn_version: map.txns().last_commit(),
+            revision: map.revision(),
+            last_commit: map.txns().last_commit(),
             output,
         }
     }
@@ -329,8 +331,9 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
             .filter_map(|(key, part)| since_for_watch(key.borrow(), part).or_else(|| since(key.borrow())))
             .min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
-        GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),
+        GroupQuery::Page(_) | GroupQuery::Count(_) => map.view().key_set_undecided_since(now_ms),
+        // The client of a transaction gets its reply before the participants have applied the writes.
+        GroupQuery::Changes(_) => map.txns().undecided_since_any(),
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use quorate_state::command::{Invalidation, SkipVersions};
-use quorate_state::map::{ChangeKind, ChangeRecord, TtlMap};
+use quorate_state::map::{ChangeKind, ChangeRecord, Revision, TtlMap};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -76,7 +76,7 @@ impl WatchedKeys {
             (ChangeKind::Invalidated(Invalidation::Tag(namespace, _), _), _) => {
                 watched.is_empty() || watched.starts_with(&namespace.to_be_bytes())
             }
-            (ChangeKind::Flushed(None, _) | ChangeKind::AcquiredSlots(_), _) => true,
+            (ChangeKind::Flushed(None, _) | ChangeKind::AcquiredSlots(..), _) => true,
         }
     }
 }
@@ -88,9 +88,6 @@ pub struct ChangesAfter {
     pub after: Option<ChangePosition>,
     /// The keys whose changes are returned.
     pub keys: WatchedKeys,
-    /// Whether a linearizable read waits for prepared cross-group transactions. Their clients get the reply before all
-    /// participants have applied the writes.
-    pub waits_for_txns: bool,
 }
 
 /// A change with its position.
@@ -109,8 +106,8 @@ pub struct ChangesPage {
     pub changes: Vec<PositionedChange>,
     /// The position after which the next page starts.
     pub end: ChangePosition,
-    /// The highest key version at `end`.
-    pub version: u64,
+    /// The revision up to which the changes are complete at `end`.
+    pub revision: Revision,
 }
 
 /// State shared by the change buffers of a node: the number of buffers that split the memory limit, and a
@@ -180,7 +177,7 @@ impl ChangeBuffer {
         let applied = ChangePosition::index_of(applied, map.version());
         let end = ChangePosition::end_of(applied);
         let after = request.after.unwrap_or(end);
-        let mut page = ChangesPage { changes: Vec::new(), end: end.max(after), version: map.version() };
+        let mut page = ChangesPage { changes: Vec::new(), end: end.max(after), revision: map.revision() };
         if after >= end {
             return Some(page);
         }
@@ -188,15 +185,13 @@ impl ChangeBuffer {
         if buffer.next <= applied || after < buffer.compacted {
             return None;
         }
-        let mut version = 0;
         for (position, change) in
             buffer.changes.range(buffer.changes.partition_point(|(position, _)| *position <= after)..)
         {
             if page.changes.len() >= CHANGES_PAGE_MAX {
-                (page.end, page.version) = (page.changes.last()?.position, version);
+                (page.end, page.revision) = (page.changes.last()?.position, change.revision.previous());
                 break;
             }
-            version = version.max(change.version);
             if request.keys.include(change) {
                 page.changes.push(PositionedChange { position: *position, change: change.clone() });
             }
@@ -233,12 +228,12 @@ mod tests {
 
     fn put(number: u64) -> ChangeRecord {
         let key = Key::new(0, format!("key:{number}").as_bytes()).unwrap();
-        ChangeRecord { kind: ChangeKind::Put(key), version: number, time_ms: 0 }
+        ChangeRecord { kind: ChangeKind::Put(key), version: number, revision: Revision(number), time_ms: 0 }
     }
 
     fn after(index: u64, item: u32, keys: &[u8]) -> ChangesAfter {
         let keys = WatchedKeys::Prefix([&[0, 0], keys].concat());
-        ChangesAfter { after: Some(ChangePosition { index, item }), keys, waits_for_txns: false }
+        ChangesAfter { after: Some(ChangePosition { index, item }), keys }
     }
 
     fn versions(page: Option<ChangesPage>) -> Option<Vec<u64>> {
@@ -272,7 +267,7 @@ mod tests {
             Invalidation::Prefix(0, "user:1".into()),
             quorate_state::map::SlotSet::all(),
         );
-        let change = ChangeRecord { kind: what, version: 1, time_ms: 0 };
+        let change = ChangeRecord { kind: what, version: 1, revision: Revision(1), time_ms: 0 };
         let sees = |prefix: &[u8]| after(0, 0, prefix).keys.include(&change);
         assert!(sees(b"") && sees(b"user:") && sees(b"user:12") && !sees(b"user:2") && !sees(b"other"));
         assert!(!WatchedKeys::One(b"\0\0user".into()).include(&change));
@@ -306,6 +301,6 @@ mod tests {
         let (from, length) = (8 + many - 2_000, CHANGES_PAGE_MAX as u64);
         let full = page(8 + many, from).unwrap();
         let end = from + length;
-        assert_eq!((full.changes.len(), full.end.index, full.version), (CHANGES_PAGE_MAX, end, end));
+        assert_eq!((full.changes.len(), full.end.index, full.revision.0), (CHANGES_PAGE_MAX, end, end));
     }
 }

@@ -242,12 +242,12 @@ fn name(event: &WatchEvent) -> &'static str {
         ChangeKind::Removed(_, RemovalCause::Evict) => "evict",
         ChangeKind::Flushed(..) | ChangeKind::Invalidated(..) => "invalidate",
         // Slot ownership changes are internal to the node.
-        ChangeKind::AcquiredSlots(_) => "progress",
+        ChangeKind::AcquiredSlots(..) => "progress",
     }
 }
 
 fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::Result<()> {
-    let ChangeRecord { kind: what, version, time_ms } = delivered.change();
+    let ChangeRecord { kind: what, version, time_ms, .. } = delivered.change();
     let key = match what {
         ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
         ChangeKind::Flushed(_, slots) => {
@@ -258,7 +258,7 @@ fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::R
             let (slots, name) = (slots.spans(), Some(InvalidatedName::of(invalidation)));
             return serde_json::to_writer(out, &InvalidatedSlots { slots, name, version: *version });
         }
-        ChangeKind::AcquiredSlots(_) => {
+        ChangeKind::AcquiredSlots(..) => {
             out.extend(b"{}");
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_state::command::{Append, Condition, Content, Delete, Incr};
+use quorate_state::map::Revision;
 use serde_json::{Value, json};
 
 use super::*;
@@ -27,8 +28,8 @@ fn read(entry: Option<Entry>) -> ReadOk {
     ReadOk {
         group: 5,
         entry,
-        version: 800,
-        last_cross_group_commit: 0,
+        revision: Revision(800),
+        last_cross_group_commit: Revision(0),
         time_ms: 11_000,
         consistency,
         staleness_ms,

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 use quorate_common::config::read_consistency::Consistency;
+use quorate_state::map::Revision;
 
 use super::*;
 
@@ -53,8 +54,8 @@ impl OneCluster {
         let [entry, stamp] = [&self.entry, &self.stamp].map(|entry| ReadOk {
             group: 1,
             entry: entry.clone(),
-            version: self.version,
-            last_cross_group_commit: 0,
+            revision: Revision(self.version),
+            last_cross_group_commit: Revision(0),
             time_ms: self.time_ms,
             consistency: Consistency::Linearizable,
             staleness_ms: None,

@@ -221,8 +221,8 @@ impl Requests {
             Ok(ReadOk {
                 group,
                 entry,
-                version: map.version(),
-                last_cross_group_commit: 0,
+                revision: map.revision(),
+                last_cross_group_commit: map.txns().last_commit(),
                 time_ms: time_ms.max(map.time_ms()),
                 consistency: Consistency::Linearizable,
                 staleness_ms: None,

@@ -26,7 +26,7 @@ use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
-use crate::txn::consistent_read::KnownVersions;
+use crate::txn::consistent_read::KnownRevisions;
 
 /// Executes reads.
 pub struct Reader {
@@ -34,7 +34,7 @@ pub struct Reader {
     pub(super) read_indexes: Arc<ReadIndexClient>,
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     pub(super) monotonic: MonotonicReads,
-    pub(crate) versions: KnownVersions,
+    pub(crate) revisions: KnownRevisions,
     pub(crate) group_times: GroupTimes,
 }
 
@@ -45,7 +45,7 @@ impl Reader {
             router,
             read_indexes,
             monotonic: MonotonicReads::default(),
-            versions: KnownVersions::default(),
+            revisions: KnownRevisions::default(),
             group_times: GroupTimes::default(),
         }
     }

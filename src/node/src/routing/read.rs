@@ -190,11 +190,11 @@ impl Reader {
             reads,
             (!may_be_stale).then(|| proof(consistency)),
             |entry, map, time_ms| {
-                let (version, last_cross_group_commit) = (map.version(), map.txns().last_commit());
+                let (revision, last_cross_group_commit) = (map.revision(), map.txns().last_commit());
                 Ok(ReadOk {
                     group,
                     entry,
-                    version,
+                    revision,
                     last_cross_group_commit,
                     time_ms,
                     consistency,
@@ -287,8 +287,8 @@ fn take_results(
         results.push(Ok(ReadOk {
             group,
             entry,
-            version: reading.version,
-            last_cross_group_commit: reading.last_txn_version,
+            revision: reading.revision,
+            last_cross_group_commit: reading.last_commit,
             time_ms: reading.time_ms,
             consistency: read.consistency,
             staleness_ms: *staleness_ms,

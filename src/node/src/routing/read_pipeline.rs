@@ -44,7 +44,7 @@ impl Reader {
                 self.router.metadata.with(|metadata| metadata.groups.len() == 1) == Some(true);
             let starts = if has_one_group { Vec::new() } else { self.starts_of(next) };
             let mut found = self.read_at_least(next, required, deadline).await;
-            self.versions.learn(&found);
+            self.revisions.learn(&found);
             let is_cut = found.len() < next.len();
             let count = count_in_order(&found, |at, found| {
                 starts.get(at).is_some_and(|start| self.is_unchanged(start, &next[at].key, found))
@@ -79,7 +79,7 @@ fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &Read
         let Ok(found) = found else { continue };
         if let Some(latest) = latest
             && (latest.group != found.group
-                || latest.version > found.version
+                || latest.revision > found.revision
                 || latest.time_ms > found.time_ms)
         {
             return at;
@@ -95,17 +95,19 @@ fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &Read
 mod tests {
     use quorate_base::GroupId;
 
+    use quorate_state::map::Revision;
+
     use super::*;
     use crate::Consistency;
 
-    /// Counts reads that are given as their group, its version, and whether the key is unchanged.
+    /// Counts reads that are given as their group, its revision, and whether the key is unchanged.
     fn count(reads: &[(GroupId, u64, bool)]) -> usize {
-        let found = |&(group, version, _): &(GroupId, u64, bool)| {
+        let found = |&(group, revision, _): &(GroupId, u64, bool)| {
             Ok(ReadOk {
                 group,
                 entry: None,
-                version,
-                last_cross_group_commit: 0,
+                revision: Revision(revision),
+                last_cross_group_commit: Revision(0),
                 time_ms: 9,
                 consistency: Consistency::Linearizable,
                 staleness_ms: None,

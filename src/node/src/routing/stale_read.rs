@@ -15,6 +15,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, task};
 use quorate_group::{Group, GroupQuery, QueryResult};
+use quorate_state::map::Revision;
 use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout};
 
@@ -28,10 +29,10 @@ use crate::rpc::GroupResponse;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Reached {
     time_ms: u64,
-    version: u64,
+    revision: Revision,
 }
 
-/// The newest time and version that local reads have returned, indexed by group.
+/// The newest time and revision that local reads have returned, indexed by group.
 #[derive(Debug)]
 pub(super) struct MonotonicReads(Box<[(AtomicU64, AtomicU64)]>);
 
@@ -44,19 +45,22 @@ impl Default for MonotonicReads {
 impl MonotonicReads {
     /// Returns the newest state that local reads have returned so far. Must be called before a read begins.
     pub(super) fn reached(&self, group: GroupId) -> Reached {
-        let Some((time_ms, version)) = self.0.get(group as usize) else { return Reached::default() };
-        Reached { time_ms: time_ms.load(Ordering::Acquire), version: version.load(Ordering::Acquire) }
+        let Some((time_ms, revision)) = self.0.get(group as usize) else { return Reached::default() };
+        Reached {
+            time_ms: time_ms.load(Ordering::Acquire),
+            revision: Revision(revision.load(Ordering::Acquire)),
+        }
     }
 
     /// Returns whether a reading is at least as new as `before`, the result of [`Self::reached`] before the
     /// read. If so, records it as returned.
     pub(super) fn admit(&self, group: GroupId, before: Reached, reading: &QueryResult) -> bool {
-        if reading.time_ms < before.time_ms || reading.version < before.version {
+        if reading.time_ms < before.time_ms || reading.revision < before.revision {
             return false;
         }
-        if let Some((time_ms, version)) = self.0.get(group as usize) {
+        if let Some((time_ms, revision)) = self.0.get(group as usize) {
             time_ms.fetch_max(reading.time_ms, Ordering::AcqRel);
-            version.fetch_max(reading.version, Ordering::AcqRel);
+            revision.fetch_max(reading.revision.0, Ordering::AcqRel);
         }
         true
     }

@@ -20,8 +20,8 @@ use quorate_state::command::{
     Condition, Content, ProposalId, ProposalTag, Rejection, Replies, Reply, Sender, Written, put_replies,
 };
 use quorate_state::map::{
-    ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, ScanRequest,
-    SlotSpan, Usage, ValuePart,
+    ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, Revision,
+    ScanRequest, SlotSpan, Usage, ValuePart,
 };
 
 fn bytes() -> impl Strategy<Value = Bytes> {
@@ -77,9 +77,8 @@ fn query() -> impl Strategy<Value = GroupQuery> {
     let watched = (any::<bool>(), vec(any::<u8>(), 0..9));
     let watched =
         watched.prop_map(|(one, keys)| if one { WatchedKeys::One(keys) } else { WatchedKeys::Prefix(keys) });
-    let changes = (option::of(change_position()), watched).prop_map(|(after, keys)| {
-        GroupQuery::Changes(ChangesAfter { after, keys, waits_for_txns: after.is_some() })
-    });
+    let changes = (option::of(change_position()), watched)
+        .prop_map(|(after, keys)| GroupQuery::Changes(ChangesAfter { after, keys }));
     prop_oneof![keys, walk, count, compare, changes]
 }
 
@@ -91,15 +90,17 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
     let what = prop_oneof![
         key().prop_map(ChangeKind::Put),
         key().prop_map(|key| ChangeKind::Removed(key, RemovalCause::Evict)),
-        any::<u32>().prop_map(ChangeKind::AcquiredSlots),
+        any::<(u32, u64)>().prop_map(|(from, at)| ChangeKind::AcquiredSlots(from, Revision(at))),
     ];
-    let change = (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| {
-        PositionedChange { position: index, change: ChangeRecord { kind: what, version, time_ms: version } }
-    });
+    let change =
+        (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| PositionedChange {
+            position: index,
+            change: ChangeRecord { kind: what, version, revision: Revision(!version), time_ms: version },
+        });
     (vec(change, 0..4), change_position(), any::<u64>()).prop_map(|(changes, end, version)| ChangesPage {
         changes,
         end,
-        version,
+        revision: Revision(version),
     })
 }
 
@@ -122,7 +123,12 @@ fn response() -> impl Strategy<Value = GroupResponse> {
     let findings = prop_oneof![keys, page, count, compared, changes, Just(QueryOutput::NotOwner)];
     (any::<u64>(), any::<u64>(), findings, option::of(any::<u64>())).prop_map(
         |(time_ms, version, findings, staleness_ms)| GroupResponse {
-            reading: QueryResult { time_ms, version, last_txn_version: version / 2, output: findings },
+            reading: QueryResult {
+                time_ms,
+                revision: Revision(version),
+                last_commit: Revision(version / 2),
+                output: findings,
+            },
             staleness_ms,
         },
     )

@@ -16,6 +16,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::{Command, Condition, Get, Reply, Txn};
+use quorate_state::map::Revision;
 use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
@@ -24,27 +25,27 @@ use crate::routing::{Reader, Requests};
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk, WriteOk};
 
-/// The highest version seen in a response, indexed by group.
+/// The highest revision seen in a response, indexed by group.
 #[derive(Debug)]
-pub(crate) struct KnownVersions(Box<[AtomicU64]>);
+pub(crate) struct KnownRevisions(Box<[AtomicU64]>);
 
-impl Default for KnownVersions {
+impl Default for KnownRevisions {
     fn default() -> Self {
         Self((0..GROUPS_MAX).map(|_| AtomicU64::new(0)).collect())
     }
 }
 
-impl KnownVersions {
-    fn get(&self, group: GroupId) -> u64 {
-        self.0.get(group as usize).map_or(0, |version| version.load(Ordering::Acquire))
+impl KnownRevisions {
+    fn get(&self, group: GroupId) -> Revision {
+        Revision(self.0.get(group as usize).map_or(0, |known| known.load(Ordering::Acquire)))
     }
 
     pub(crate) fn learn(&self, results: &[Result<ReadOk>]) {
         for found in results.iter().flatten() {
-            if let Some(version) = self.0.get(found.group as usize)
-                && version.load(Ordering::Acquire) < found.version
+            if let Some(known) = self.0.get(found.group as usize)
+                && known.load(Ordering::Acquire) < found.revision.0
             {
-                version.fetch_max(found.version, Ordering::AcqRel);
+                known.fetch_max(found.revision.0, Ordering::AcqRel);
             }
         }
     }
@@ -54,8 +55,8 @@ impl KnownVersions {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyStart {
     group: GroupId,
-    /// A version that the group had reached.
-    known_version: u64,
+    /// A revision that the group had reached.
+    known_revision: Revision,
     /// The key's state in the local replica.
     condition: Option<Condition>,
 }
@@ -65,7 +66,8 @@ impl KeyStart {
     fn has_entry_of(&self, found: &ReadOk) -> bool {
         let Some(entry) = &found.entry else { return false };
         // A cross-group transaction writes entries whose versions predate its commit.
-        let is_old = entry.version.max(found.last_cross_group_commit) <= self.known_version;
+        let is_old =
+            Revision::earliest_with(entry.version).max(found.last_cross_group_commit) <= self.known_revision;
         found.group == self.group && (is_old || self.condition == Some(Condition::Version(entry.version)))
     }
 }
@@ -80,7 +82,7 @@ impl Reader {
                 .as_ref()
                 .and_then(|metadata| metadata.group_of(read.key.slot()))
                 .unwrap_or(META_GROUP);
-            KeyStart { group, known_version: self.versions.get(group), condition: None }
+            KeyStart { group, known_revision: self.revisions.get(group), condition: None }
         };
         let mut starts: Vec<KeyStart> = reads.iter().map(start).collect();
         // One group needs no conditions, because its keys are read from one state.
@@ -104,12 +106,12 @@ impl Reader {
         let Some(absent @ Condition::AbsentSince(_)) = start.condition else { return false };
         let Some(replica) = self.router.storage.replicas.get(start.group) else { return false };
         let map = replica.map().read();
-        found.group == start.group && map.version() >= found.version && map.meets(key, absent)
+        found.group == start.group && map.revision() >= found.revision && map.meets(key, absent)
     }
 
     /// Returns whether the results of all `reads` certainly form a snapshot.
     fn is_snapshot(&self, reads: &[Read], starts: &[KeyStart], found: &[&ReadOk]) -> bool {
-        let state = |found: &ReadOk| (found.group, found.version, found.time_ms);
+        let state = |found: &ReadOk| (found.group, found.revision, found.time_ms);
         found.windows(2).all(|pair| state(pair[0]) == state(pair[1]))
             || (0..reads.len()).all(|at| self.is_unchanged(&starts[at], &reads[at].key, found[at]))
     }
@@ -144,7 +146,7 @@ impl Requests {
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
             let starts = self.reader.starts_of(reads);
             let results = self.reader.read_many(reads, deadline).await;
-            self.reader.versions.learn(&results);
+            self.reader.revisions.learn(&results);
             let found: Vec<&ReadOk> = results.iter().flatten().collect();
             let all_succeeded = found.len() == reads.len();
             if !all_succeeded
@@ -202,8 +204,8 @@ mod tests {
 
     use super::*;
 
-    /// A read from `group` at `version`, of a key whose entry has version `entry`, or of an absent key.
-    fn found(group: GroupId, version: u64, entry: Option<u64>) -> ReadOk {
+    /// A read from `group` at `revision`, of a key whose entry has version `entry`, or of an absent key.
+    fn found(group: GroupId, revision: u64, entry: Option<u64>) -> ReadOk {
         let (content, created_ms, modified_ms) = (Content::Text, 1, 1);
         let value = Bytes::new();
         let entry = entry.map(|version| Entry {
@@ -219,8 +221,8 @@ mod tests {
         ReadOk {
             group,
             entry,
-            version,
-            last_cross_group_commit: 0,
+            revision: Revision(revision),
+            last_cross_group_commit: Revision(0),
             time_ms: 9,
             consistency,
             staleness_ms: None,
@@ -229,9 +231,9 @@ mod tests {
 
     #[test]
     fn entry_is_unchanged_only_if_it_predates_the_read() {
-        let remote = KeyStart { group: 2, known_version: 20, condition: None };
+        let remote = KeyStart { group: 2, known_revision: Revision(20), condition: None };
         let local = KeyStart { condition: Some(Condition::Version(23)), ..remote };
-        let of_txn = |entry| ReadOk { last_cross_group_commit: 25, ..found(2, 25, Some(entry)) };
+        let of_txn = |entry| ReadOk { last_cross_group_commit: Revision(25), ..found(2, 25, Some(entry)) };
         let cases = [
             ("it was there before", remote, found(2, 25, Some(20)), true),
             ("it was written since", remote, found(2, 25, Some(21)), false),

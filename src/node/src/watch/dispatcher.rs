@@ -267,11 +267,11 @@ impl Watches {
         let mut merger =
             ChangeMerger::from_now(&self.requests, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
         self.dispatcher.begin(merger.cursor.clone(), confirmed_at);
-        let mut confirms_again = false;
+        let mut confirms_next = None;
         loop {
             let started = Instant::now();
             let confirmed_every = self.dispatcher.state.lock().confirmed_every;
-            let confirms = std::mem::take(&mut confirms_again) || confirmed_at + confirmed_every <= started;
+            let confirms = confirms_next.take().unwrap_or(confirmed_at + confirmed_every <= started);
             if confirms {
                 confirmed_at = started;
                 if !self.dispatcher.state.lock().tidy() {
@@ -288,13 +288,16 @@ impl Watches {
             let changes = match merger.read(&self.requests, keys, consistency, started + within).await {
                 Ok(Some(changes)) => changes,
                 Ok(None) => return Ok(()),
-                // A leaderless group must not block the changes of the others.
-                Err(_) if confirms => continue,
+                // A leaderless group or an undecided transaction must not block the other changes.
+                Err(_) if confirms => {
+                    confirms_next = Some(false);
+                    continue;
+                }
                 Err(error) => return Err(error),
             };
             let is_quiet = changes.is_empty();
             // Only a read that reaches the end of every log proves that no earlier change is missing.
-            confirms_again = confirms && merger.has_more;
+            confirms_next = (confirms && merger.has_more).then_some(true);
             let confirmed = (confirms && !merger.has_more).then_some(started);
             self.dispatcher.fill(changes, &merger.cursor, confirmed);
             // A slow poll indicates high load, so leave more time to writers.

@@ -1,8 +1,8 @@
 //! Merges the change feeds of all groups, keeping each key's changes in order.
 //!
 //! Each group's log is ordered, and a key belongs to one group at a time. When slots migrate, the
-//! destination's log records the source's final version. Later changes of the destination are delayed until
-//! the source's changes have been read up to that version.
+//! destination's log records the source's final revision. Later changes of the destination are delayed until
+//! the source's changes have been read up to that revision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{
     ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, WatchedKeys,
 };
-use quorate_state::map::{ChangeKind, ChangeRecord};
+use quorate_state::map::{ChangeKind, ChangeRecord, Revision};
 use tokio::time::Instant;
 
 use super::WatchCursor;
@@ -33,8 +33,8 @@ pub(super) struct SourcedChange {
 #[derive(Debug, Clone)]
 pub(super) struct ChangeMerger {
     pub(super) cursor: WatchCursor,
-    /// The version up to which the changes of each group were read.
-    reached: BTreeMap<GroupId, u64>,
+    /// The revision up to which the changes of each group were read.
+    reached: BTreeMap<GroupId, Revision>,
     /// Whether the last read returned a full page, so that it may have stopped before the end of a log.
     pub(super) has_more: bool,
 }
@@ -43,7 +43,7 @@ pub(super) struct ChangeMerger {
 struct UnorderedPage {
     changes: VecDeque<PositionedChange>,
     end: ChangePosition,
-    version: u64,
+    revision: Revision,
     is_done: bool,
 }
 
@@ -58,7 +58,7 @@ impl ChangeMerger {
         let ends = follower.pages(requests, keys, Consistency::Linearizable, deadline, |_| None).await?;
         for (group, page) in ends.into_iter().flatten() {
             follower.cursor.advance_to(group, page.end);
-            follower.reached.insert(group, page.version);
+            follower.reached.insert(group, page.revision);
         }
         Ok(follower)
     }
@@ -86,15 +86,15 @@ impl ChangeMerger {
     ) -> Result<Option<BTreeMap<GroupId, UnorderedPage>>> {
         let metadata = requests.router.require_metadata()?;
         let reads = metadata.groups.keys().map(|&group| {
-            let request = ChangesAfter { after: after(group), keys: keys.clone(), waits_for_txns: false };
+            let request = ChangesAfter { after: after(group), keys: keys.clone() };
             async move {
                 Ok::<_, Error>((group, read_page(requests, group, request, consistency, deadline).await?))
             }
         });
         let mut pages = BTreeMap::new();
         for (group, page) in try_join_all(reads).await? {
-            let Some(ChangesPage { changes, end, version }) = page else { return Ok(None) };
-            pages.insert(group, UnorderedPage { changes: changes.into(), end, version, is_done: false });
+            let Some(ChangesPage { changes, end, revision }) = page else { return Ok(None) };
+            pages.insert(group, UnorderedPage { changes: changes.into(), end, revision, is_done: false });
         }
         Ok(Some(pages))
     }
@@ -108,21 +108,24 @@ impl ChangeMerger {
             let (mut moves_on, mut waits_for) = (false, Vec::new());
             for (&group, page) in &mut pages {
                 while let Some(next) = page.changes.front() {
-                    if let ChangeKind::AcquiredSlots(from) = next.change.kind
-                        && self.reached.get(&from) < Some(&next.change.version)
+                    // Several changes may share a revision, so only the earlier revisions are complete.
+                    moves_on |= self.reach(group, next.change.revision.previous());
+                    if let ChangeKind::AcquiredSlots(from, released) = next.change.kind
+                        && self.reached.get(&from) < Some(&released)
                     {
                         waits_for.push(from);
                         break;
                     }
                     let Some(PositionedChange { position, change }) = page.changes.pop_front() else { break };
-                    self.pass(group, position, change.version);
+                    self.cursor.advance_to(group, position);
                     moves_on = true;
-                    if !matches!(change.kind, ChangeKind::AcquiredSlots(_)) {
+                    if !matches!(change.kind, ChangeKind::AcquiredSlots(..)) {
                         changes.push(SourcedChange { group, position, change });
                     }
                 }
                 if page.changes.is_empty() && !page.is_done {
-                    self.pass(group, page.end, page.version);
+                    self.cursor.advance_to(group, page.end);
+                    self.reach(group, page.revision);
                     (page.is_done, moves_on) = (true, true);
                 }
             }
@@ -133,10 +136,13 @@ impl ChangeMerger {
         }
     }
 
-    fn pass(&mut self, group: GroupId, position: ChangePosition, version: u64) {
-        self.cursor.advance_to(group, position);
-        let reached = self.reached.entry(group).or_default();
-        *reached = version.max(*reached);
+    /// Records that a group's changes were read up to a revision. Returns whether that is further than before.
+    fn reach(&mut self, group: GroupId, revision: Revision) -> bool {
+        let is_further = self.reached.get(&group) < Some(&revision);
+        if is_further {
+            self.reached.insert(group, revision);
+        }
+        is_further
     }
 }
 
@@ -166,9 +172,14 @@ mod tests {
     fn page(changes: Vec<(ChangeKind, u64)>, version: u64) -> UnorderedPage {
         let placed = (0..).zip(changes).map(|(index, (what, version))| PositionedChange {
             position: ChangePosition { index, item: 0 },
-            change: ChangeRecord { kind: what, version, time_ms: 0 },
+            change: ChangeRecord { kind: what, version, revision: Revision(version), time_ms: 0 },
         });
-        UnorderedPage { changes: placed.collect(), end: ChangePosition::end_of(100), version, is_done: false }
+        UnorderedPage {
+            changes: placed.collect(),
+            end: ChangePosition::end_of(100),
+            revision: Revision(version),
+            is_done: false,
+        }
     }
 
     fn put() -> ChangeKind {
@@ -182,7 +193,8 @@ mod tests {
     #[test]
     fn source_changes_come_before_destination_changes() {
         let mut merger = ChangeMerger::new(WatchCursor::default());
-        let new_owner = || page(vec![(put(), 1), (ChangeKind::AcquiredSlots(2), 7), (put(), 8)], 8);
+        let new_owner =
+            || page(vec![(put(), 1), (ChangeKind::AcquiredSlots(2, Revision(7)), 8), (put(), 8)], 8);
         let old_owner = page(vec![(put(), 5), (put(), 7)], 9);
         let pages = BTreeMap::from([(1, new_owner()), (2, old_owner)]);
         assert_eq!(versions(merger.clone().merge(pages)), Some(vec![1, 5, 7, 8]));
@@ -190,6 +202,13 @@ mod tests {
         let pages = BTreeMap::from([(1, new_owner()), (2, page(vec![(put(), 5)], 5))]);
         assert_eq!(versions(merger.merge(pages)), Some(vec![1, 5]));
         assert_eq!(merger.cursor.position(1), ChangePosition { index: 0, item: 0 });
+    }
+
+    #[test]
+    fn destination_waits_for_the_rest_of_a_commit_that_spans_pages() {
+        let new_owner = page(vec![(ChangeKind::AcquiredSlots(1, Revision(7)), 8), (put(), 9)], 9);
+        let pages = BTreeMap::from([(1, page(vec![(put(), 7)], 6)), (2, new_owner)]);
+        assert_eq!(versions(ChangeMerger::new(WatchCursor::default()).merge(pages)), Some(vec![7]));
     }
 
     #[test]
@@ -205,23 +224,25 @@ mod tests {
     #[test]
     fn mutual_slot_migrations_do_not_deadlock() {
         let mut merger = ChangeMerger::new(WatchCursor::default());
-        let one = page(vec![(put(), 3), (ChangeKind::AcquiredSlots(2), 5), (put(), 6)], 6);
-        let two = page(vec![(put(), 5), (ChangeKind::AcquiredSlots(1), 3), (put(), 8)], 8);
+        let one = page(vec![(put(), 3), (ChangeKind::AcquiredSlots(2, Revision(5)), 6), (put(), 6)], 6);
+        let two = page(vec![(put(), 5), (ChangeKind::AcquiredSlots(1, Revision(3)), 6), (put(), 8)], 8);
         let changes = merger.merge([(1, one), (2, two)].into());
         assert_eq!(versions(changes), Some(vec![3, 5, 8, 6]));
     }
 
     #[test]
     fn unread_changes_of_a_removed_group_are_reported_missing() {
-        let took = || page(vec![(ChangeKind::AcquiredSlots(2), 7), (put(), 8)], 8);
-        let both = || BTreeMap::from([(1, took()), (3, page(vec![(ChangeKind::AcquiredSlots(1), 8)], 9))]);
+        let took = || page(vec![(ChangeKind::AcquiredSlots(2, Revision(7)), 8), (put(), 8)], 8);
+        let both = || {
+            BTreeMap::from([(1, took()), (3, page(vec![(ChangeKind::AcquiredSlots(1, Revision(8)), 9)], 9))])
+        };
         let mut merger = ChangeMerger::new(WatchCursor::default());
         assert_eq!(
             merger.clone().merge(both()),
             None,
             "group 3 waits for group 1, which waits for the removed group 2"
         );
-        merger.pass(2, ChangePosition::default(), 7);
+        merger.reach(2, Revision(7));
         assert_eq!(versions(merger.merge(both())), Some(vec![8]));
     }
 }

@@ -165,7 +165,7 @@ impl Watches {
         deadline: Instant,
     ) -> Option<GroupChanges> {
         let (after, keys) = (Some(cursor.position(group)), WatchedKeys::Prefix(Vec::new()));
-        let request = ChangesAfter { after, keys, waits_for_txns: true };
+        let request = ChangesAfter { after, keys };
         let page =
             read_page(&self.requests, group, request, Consistency::Linearizable, deadline).await.ok()??;
         let sourced = page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange {

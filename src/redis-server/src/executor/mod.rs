@@ -360,7 +360,7 @@ impl Executor<'_> {
         if let Some(tracking) = &mut self.session.tracking {
             for (read, found) in reads.iter().zip(found) {
                 if let Ok(found) = found {
-                    tracking.record_version(read.key.user_key(), found.version);
+                    tracking.record_read(&read.key, found);
                 }
             }
         }
@@ -424,7 +424,7 @@ impl Executor<'_> {
 /// Returns whether the keys of one command were read from several states. That happens even in one group, if the values
 /// exceed one response or a slot migrates.
 fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
-    let mut states = results.iter().flatten().map(|found| (found.group, found.version, found.time_ms));
+    let mut states = results.iter().flatten().map(|found| (found.group, found.revision, found.time_ms));
     states.next().is_some_and(|first| states.any(|state| state != first))
 }
 

@@ -5,19 +5,21 @@
 //! Writes never wait for this. While any client tracks keys, one task consumes the change feed of all groups
 //! ([`quorate_node::Watches::watch`]).
 //!
-//! Versions order invalidations against replies. Changes that arrive while a client's read is in flight are
-//! only recorded. Once the reply's version is known, an invalidation follows the reply if a change was newer.
+//! [`AsOf`] orders invalidations against replies. Changes that arrive while a client's read is in flight are
+//! only recorded. Once the reply is known, an invalidation follows the reply if a change was newer.
 //! A client therefore never caches a value after its invalidation, and gets no invalidation for a change that
 //! its value already includes.
 //!
 //! A client receives invalidations only for keys that its user may read.
 
+mod as_of;
 pub(crate) mod session;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use as_of::AsOf;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{KeyAccess, Selector};
@@ -28,7 +30,7 @@ use quorate_base::{GroupId, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::client_memory::ClientMemory;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
-use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSet};
+use quorate_state::map::{ChangeKind, ChangeRecord, SlotSet};
 use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -168,34 +170,35 @@ impl Tracker {
             (_, Some(CachedKeyState::InFlight { .. })) => return true,
             (TrackedAccess::SilentWrite, None) if !is_broadcast => return false,
             (TrackedAccess::SilentWrite, _) => None,
-            (TrackedAccess::Read, Some(CachedKeyState::AsOf(version))) => Some(version),
+            (TrackedAccess::Read, Some(CachedKeyState::AsOf(as_of))) => Some(as_of),
             // In broadcast mode the client may have any version.
-            (TrackedAccess::Read, None) => is_broadcast.then_some(0),
+            (TrackedAccess::Read, None) => is_broadcast.then(AsOf::default),
         };
-        state
-            .keys
-            .update(key, |clients| clients.set(client_id, CachedKeyState::InFlight { newest: 0, cached }));
+        state.keys.update(key, |clients| {
+            clients.set(client_id, CachedKeyState::InFlight { newest: AsOf::default(), cached })
+        });
         state.evict_excess(Some(key));
         true
     }
 
-    /// Records that the client's reply reflects version `as_of` of the key. Returns whether an invalidation
+    /// Records that the client's reply reflects the state `as_of` of the key. Returns whether an invalidation
     /// must follow the reply.
-    pub(crate) fn finish_access(&self, client_id: u64, key: &[u8], as_of: u64) -> bool {
+    pub(crate) fn finish_access(&self, client_id: u64, key: &[u8], as_of: AsOf) -> bool {
         let mut state = self.state.lock();
         // The key was evicted from the table, so later changes would go unnoticed.
         let Some(CachedKeyState::InFlight { newest, cached }) = state.keys.get(key, client_id) else {
             return true;
         };
-        let oldest = cached.map_or(as_of, |cached| cached.min(as_of));
+        let oldest = cached.map_or(as_of, |cached| cached.oldest(as_of));
+        let is_stale = !as_of.includes(newest);
         state.keys.update(key, |clients| {
-            if newest > as_of {
+            if is_stale {
                 clients.remove(client_id)
             } else {
                 clients.set(client_id, CachedKeyState::AsOf(oldest))
             }
         });
-        newest > as_of
+        is_stale
     }
 
     pub(crate) fn is_tracked(&self, client_id: u64, key: &[u8]) -> bool {
@@ -214,7 +217,7 @@ impl Tracker {
             };
             for delivered in &page.changes {
                 // The write may have been applied before its slot migrated.
-                if let ChangeKind::AcquiredSlots(from) = delivered.change().kind {
+                if let ChangeKind::AcquiredSlots(from, _) = delivered.change().kind {
                     groups.push(from);
                 }
             }
@@ -260,7 +263,7 @@ impl Tracker {
                 Ok(WatchEvent::Reset) => {
                     // The feed lost changes, so any cached key may be stale.
                     let mut state = self.state.lock();
-                    state.flush(None, &SlotSet::all(), u64::MAX);
+                    state.flush(None, &SlotSet::all(), AsOf::LATEST);
                     state.cursor = watcher.cursor().clone();
                 }
                 Ok(WatchEvent::Progress(at)) => {
@@ -315,7 +318,7 @@ impl TrackerState {
             };
             self.keys.update(&key, |clients| {
                 clients.invalidate(
-                    u64::MAX,
+                    AsOf::LATEST,
                     |_| true,
                     |client_id| notify(&self.clients, client_id, vec![key.clone()]),
                 );
@@ -331,20 +334,17 @@ impl TrackerState {
         position: LogPosition,
         invalidated: &mut InvalidatedKeys,
     ) {
+        let as_of = AsOf::change(change);
         let changed = match &change.kind {
             ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
-            ChangeKind::Flushed(namespace, slots) => return self.flush(*namespace, slots, change.version),
+            ChangeKind::Flushed(namespace, slots) => return self.flush(*namespace, slots, as_of),
             ChangeKind::Invalidated(invalidation, slots) => {
-                return self.flush(Some(invalidation.namespace()), slots, change.version);
+                return self.flush(Some(invalidation.namespace()), slots, as_of);
             }
             // A slot migration does not change any key.
-            ChangeKind::AcquiredSlots(_) => return,
+            ChangeKind::AcquiredSlots(..) => return,
         };
         let key = Bytes::copy_from_slice(changed.user_key());
-        // Expiry and eviction do not advance the version, so treat them as newer than the cached copy.
-        let is_expiry_or_eviction =
-            matches!(change.kind, ChangeKind::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
-        let version = change.version + u64::from(is_expiry_or_eviction);
         // Clients that have disconnected count as affected, which removes their entries.
         let may_read =
             |client_id| self.clients.get(&client_id).is_none_or(|client| client.mailbox.may_read(changed));
@@ -364,21 +364,20 @@ impl TrackerState {
             }
         }
         self.keys.update(&key, |clients| {
-            clients.invalidate(version, may_read, |client_id| {
-                notify(&self.clients, client_id, vec![key.clone()])
-            });
+            clients
+                .invalidate(as_of, may_read, |client_id| notify(&self.clients, client_id, vec![key.clone()]));
         });
     }
 
     /// Invalidates the whole cache of the clients that have an older version of a key in these slots, or use broadcast
     /// mode. Clients that may read nothing in `namespace` are not affected.
-    fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, version: u64) {
+    fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, as_of: AsOf) {
         let mut notified: BTreeSet<u64> = BTreeSet::new();
         let may_read =
             |client_id| self.clients.get(&client_id).is_none_or(|client| client.may_read_in(namespace));
         self.keys.update_all(|key, clients| {
             if slots.contains(slot_of(key)) {
-                clients.invalidate(version, may_read, |client_id| {
+                clients.invalidate(as_of, may_read, |client_id| {
                     notified.insert(client_id);
                 });
             }
@@ -417,6 +416,11 @@ mod tests {
 
     use futures_util::FutureExt;
     use quorate_base::key::Key;
+    use quorate_node::{Consistency, ReadOk};
+    use quorate_state::command::{
+        BatchBuilder, Command, Condition, Content, Expiry, Finish, Prepare, Set, Txn, TxnId,
+    };
+    use quorate_state::map::{RemovalCause, Revision, TtlMap};
 
     use super::*;
     use crate::pubsub::{Broker, Subscriptions};
@@ -427,7 +431,7 @@ mod tests {
     }
 
     fn changed(what: ChangeKind, version: u64) -> (ChangeRecord, LogPosition) {
-        (ChangeRecord { kind: what, version, time_ms: 0 }, (1, version))
+        (ChangeRecord { kind: what, version, revision: Revision(version), time_ms: 0 }, (1, version))
     }
 
     /// A tracker with one client and its mailbox.
@@ -452,7 +456,7 @@ mod tests {
 
         /// Returns whether the reply must be followed by an invalidation.
         fn finish_read(&self, key: &'static str, as_of: u64) -> bool {
-            self.0.finish_access(self.1.mailbox().id, key.as_bytes(), as_of)
+            self.0.finish_access(self.1.mailbox().id, key.as_bytes(), AsOf::version(as_of))
         }
 
         /// Applies changes and returns the keys of each resulting invalidation. `*` means all keys.
@@ -493,6 +497,47 @@ mod tests {
         client.begin_read("a");
         assert!(client.invalidations(&[put("a", 6)]).is_empty());
         assert!(!client.finish_read("a", 6));
+    }
+
+    #[test]
+    fn commit_invalidates_a_read_after_its_prepare_but_not_its_own_reply() {
+        let (mut map, id) = (TtlMap::owning_all(), TxnId(1));
+        map.change_feed().enable(true);
+        let mut apply_and_read = |command| {
+            let mut batch = BatchBuilder::new();
+            batch.push(&command);
+            map.apply(&batch.finish(1, 1)).unwrap();
+            AsOf::read(&ReadOk {
+                group: 1,
+                entry: None,
+                revision: map.revision(),
+                last_cross_group_commit: map.txns().last_commit(),
+                time_ms: 1,
+                consistency: Consistency::Linearizable,
+                staleness_ms: None,
+            })
+        };
+        let (key, value, content) = (Key::new(0, b"a").unwrap(), "new".into(), Content::Octets);
+        let set =
+            Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None });
+        let between = apply_and_read(Command::Prepare(Prepare::lock(id, Txn::new(Vec::new(), vec![set]))));
+        let after = apply_and_read(Command::Finish(Finish { id, commits: true }));
+        let commit = [(map.change_feed().take().remove(0), (1, 2))];
+        let own_write = AsOf::version(1);
+        for (as_of, is_stale) in [(between, true), (after, false), (own_write, false)] {
+            for is_reply_first in [true, false] {
+                let mut client = TestClient::new(None);
+                client.begin_read("a");
+                let reply = |client: &TestClient| client.0.finish_access(client.1.mailbox().id, b"a", as_of);
+                if is_reply_first {
+                    assert!(!reply(&client));
+                    assert_eq!(client.invalidations(&commit).len(), usize::from(is_stale), "{as_of:?}");
+                } else {
+                    assert!(client.invalidations(&commit).is_empty());
+                    assert_eq!(reply(&client), is_stale, "{as_of:?}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -11,9 +11,10 @@ use quorate_commands::commands::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
+use quorate_node::ReadOk;
 use quorate_state::command::Reply;
 
-use super::{TrackedAccess, Tracker};
+use super::{AsOf, TrackedAccess, Tracker};
 use crate::client_registry::RespClient;
 use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind, ServerCommand};
@@ -47,8 +48,8 @@ pub(crate) struct Tracking {
     pub(crate) redirect: Option<Arc<RespClient>>,
     /// The `CLIENT CACHING` choice for the next command.
     pub(crate) caching: Option<bool>,
-    /// The keys that the current run reads or writes, each with the version in its first reply.
-    in_flight: BTreeMap<Bytes, Option<u64>>,
+    /// The keys that the current run reads or writes, each with the state in its first reply.
+    in_flight: BTreeMap<Bytes, Option<AsOf>>,
     /// The cached keys that the current run may change.
     written: WrittenKeys,
 }
@@ -168,9 +169,13 @@ impl Tracking {
         }
     }
 
-    pub(crate) fn record_version(&mut self, key: &[u8], as_of: u64) {
-        if let Some(version) = self.in_flight.get_mut(key) {
-            version.get_or_insert(as_of);
+    pub(crate) fn record_read(&mut self, key: &Key, found: &ReadOk) {
+        self.record_reply(key, AsOf::read(found));
+    }
+
+    fn record_reply(&mut self, key: &Key, as_of: AsOf) {
+        if let Some(first) = self.in_flight.get_mut(key.user_key()) {
+            first.get_or_insert(as_of);
         }
     }
 
@@ -181,7 +186,7 @@ impl Tracking {
         for (key, reply) in replies {
             if let Some(key) = key {
                 // Record 0 for a read that found nothing, or a later write's version would be used.
-                self.record_version(key.user_key(), version_of(reply).unwrap_or(0));
+                self.record_reply(key, AsOf::version(version_of(reply).unwrap_or(0)));
             }
         }
     }
@@ -190,8 +195,9 @@ impl Tracking {
     pub(crate) fn take_stale_keys(&mut self) -> Vec<Bytes> {
         let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         // A reply without a version is treated as older than any change.
-        let stale = in_flight
-            .filter(|(key, version)| self.tracker.finish_access(self.client_id, key, version.unwrap_or(0)));
+        let stale = in_flight.filter(|(key, as_of)| {
+            self.tracker.finish_access(self.client_id, key, as_of.unwrap_or_default())
+        });
         stale.map(|(key, _)| key).collect()
     }
 

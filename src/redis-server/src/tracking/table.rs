@@ -7,6 +7,8 @@ use bytes::Bytes;
 use quorate_common::client_memory::MemoryCharge;
 use smallvec::SmallVec;
 
+use super::AsOf;
+
 /// The memory of a key in the table besides its name and its clients, in bytes.
 const KEY_BYTES: usize = 96;
 
@@ -15,14 +17,14 @@ const KEY_BYTES: usize = 96;
 pub(super) enum CachedKeyState {
     /// A command of the client is reading or writing the key.
     InFlight {
-        /// The newest version of the key seen since the command began.
-        newest: u64,
-        /// The version of an earlier reply that the client still has. A client caches each command separately, so
+        /// The newest change of the key seen since the command began.
+        newest: AsOf,
+        /// An earlier reply that the client still has. A client caches each command separately, so
         /// the new reply does not replace that one.
-        cached: Option<u64>,
+        cached: Option<AsOf>,
     },
-    /// The oldest reply in the client's cache has this version of the key's group.
-    AsOf(u64),
+    /// The oldest reply in the client's cache.
+    AsOf(AsOf),
 }
 
 /// The clients that have cached a key, sorted by mailbox id.
@@ -46,24 +48,24 @@ impl CachingClients {
         self.0.retain(|(other, _)| *other != client_id);
     }
 
-    /// Records a change with this version for the clients that `is_affected` selects. Calls `notify` for each of them
+    /// Records a change for the clients that `is_affected` selects. Calls `notify` for each of them
     /// that has an older copy.
     pub(super) fn invalidate(
         &mut self,
-        version: u64,
+        change: AsOf,
         is_affected: impl Fn(u64) -> bool,
         mut notify: impl FnMut(u64),
     ) {
         self.0.retain(|(client_id, state)| match state {
             _ if !is_affected(*client_id) => true,
-            CachedKeyState::AsOf(as_of) if *as_of >= version => true,
+            CachedKeyState::AsOf(as_of) if as_of.includes(change) => true,
             CachedKeyState::AsOf(_) => {
                 notify(*client_id);
                 false
             }
             CachedKeyState::InFlight { newest, cached } => {
-                *newest = version.max(*newest);
-                if cached.take_if(|cached| *cached < version).is_some() {
+                *newest = change.newest(*newest);
+                if cached.take_if(|cached| !cached.includes(change)).is_some() {
                     notify(*client_id);
                 }
                 true

@@ -1,9 +1,10 @@
 //! Tests of cross-group commits, from the perspective of one group.
 
-use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
+use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
 
+use super::prepare_equivalence::grant_lease;
 use super::*;
-use crate::map::SlotSet;
+use crate::map::{Revision, SlotSet};
 
 const ID: TxnId = TxnId(7);
 
@@ -97,6 +98,7 @@ fn locked_key_expires_only_after_unlock() {
     }
     assert_eq!((&fixture.entry().value[..], fixture.0.next_deadline()), (&b"brief"[..], None));
     assert!(fixture.0.view().undecided_since(&k(), fixture.0.time_ms()).is_some(), "a reader waits");
+    assert!(fixture.0.view().key_set_undecided_since(fixture.0.time_ms()).is_some(), "so does a count");
     fixture.run(finish(true));
     assert_eq!((fixture.0.get(&k()), fixture.0.stats().keys), (Lookup::Miss, 0));
 }
@@ -170,7 +172,6 @@ fn resolve_before_prepare_aborts_transaction() {
     assert_eq!(fixture.run(resolve()), Reply::Decided(false));
     // Much later the abort record is gone, but by then the commit deadline has passed too.
     fixture.0.apply(&arbitrary::packed(2_000 + TXN_ABORT_RECORD_TTL_MS, 0, &[])).unwrap();
-    fixture.run(Command::Resolve(Resolve { id: TxnId(8) }));
     assert_eq!(fixture.rejected(prepare(1_000)), Rejection::Aborted);
     let start_ms = fixture.0.time_ms() - TXN_DECIDED_WITHIN_MS + 1_000;
     assert!(matches!(fixture.run(prepare(start_ms)), Reply::Many(_)));
@@ -254,7 +255,7 @@ fn watch_sees_a_key_that_a_prepared_transaction_creates_and_deletes() {
         fixture.run(prepare(vec![set("1"), delete(Condition::None)]));
         assert_eq!(fixture.rejected(get(k())), Rejection::Locked);
         fixture.run(finish(commits));
-        let watched = vec![(k(), Condition::AbsentSince(0))];
+        let watched = vec![(k(), Condition::AbsentSince(Revision(0)))];
         let reply = fixture.run(Command::Txn(Txn::new(watched, Vec::new())));
         assert_eq!(reply == Reply::Rejected(mismatch(None)), commits);
         assert_eq!(fixture.0.get(&k()), Lookup::Miss);
@@ -271,7 +272,7 @@ fn watch_sees_a_key_that_a_script_creates_and_deletes() {
         let mut fixture = Fixture::new();
         fixture.run(commit);
         fixture.run(finish(true));
-        let watched = vec![(k(), Condition::AbsentSince(0))];
+        let watched = vec![(k(), Condition::AbsentSince(Revision(0)))];
         assert_eq!(fixture.rejected(Command::Txn(Txn::new(watched, Vec::new()))), mismatch(None));
     }
     scratch.roll_back_to(0);
@@ -318,5 +319,98 @@ fn command_does_not_overtake_a_rejected_one_that_shares_a_key() {
         let replies = fixture.0.apply(&arbitrary::packed(2_000, 0, &pipeline)).unwrap().replies;
         assert_eq!(replies[..3], vec![Reply::Rejected(rejection); 3]);
         assert!(matches!(replies[3], Reply::Deleted { .. }));
+    }
+}
+
+#[test]
+fn full_table_of_abort_records_empties_as_time_passes() {
+    let mut fixture = Fixture::new();
+    for number in 0..TXNS_DECIDED_MAX as u128 {
+        fixture.0.txns.resolve(TxnId(100 + number), 1_000).unwrap();
+    }
+    assert_eq!(fixture.run(prepare(vec![set("new")])), Reply::Rejected(Rejection::Locked));
+    let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(fixture.0.freeze()).collect();
+    fixture.0 = crate::snapshot::read_all(1, &chunks).unwrap();
+    fixture.0.apply(&arbitrary::packed(1_000 + TXN_ABORT_RECORD_TTL_MS, 0, &[])).unwrap();
+    assert!(fixture.0.has_txns());
+    assert!(matches!(fixture.run(prepare(vec![set("new")])), Reply::Many(_)));
+}
+
+#[test]
+fn commit_has_a_new_revision_and_keeps_the_versions_of_a_key_in_order() {
+    let mut fixture = Fixture::new();
+    fixture.0.change_feed().enable(true);
+    fixture.run(set("old"));
+    let invalidations = vec![Invalidation::Prefix(0, "k".into())];
+    fixture.run(Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations }));
+    fixture.run(prepare(vec![set("new")]));
+    assert_eq!(fixture.0.revision(), Revision(3));
+    fixture.run(finish(true));
+    let feed = fixture.0.change_feed().take();
+    let numbers: Vec<_> = feed.iter().map(|change| (change.version, change.revision.0)).collect();
+    assert_eq!(numbers, [(1, 1), (2, 2), (2, 4), (3, 4)], "put, invalidate, expire and put");
+}
+
+#[test]
+fn delete_of_an_absent_key_is_a_write_intent_but_no_change() {
+    let marker = Command::Fill(Fill::marker(k(), Fill::ABSENT, 60_000, Tags::default(), None));
+    for lease in [marker, grant_lease(k())] {
+        let mut fixture = Fixture::new();
+        fixture.run(lease);
+        let watched = Condition::AbsentSince(fixture.0.revision());
+        fixture.run(prepare(vec![delete(Condition::None)]));
+        assert!(fixture.0.view().undecided_since(&k(), 0).is_some(), "a reader waits");
+        for blocked in [Command::Prepare(Prepare::lock(TxnId(8), txn(vec![get(k())]))), grant_lease(k())] {
+            assert_eq!(fixture.rejected(blocked), Rejection::Locked);
+        }
+        fixture.run(finish(true));
+        assert_eq!(fixture.0.get(&k().fill_lease()), Lookup::Miss);
+        assert!(fixture.0.meets(&k(), watched));
+    }
+}
+
+#[test]
+fn lease_of_a_present_key_is_revoked_by_writes_only() {
+    let rename = Command::Rename(Rename { from: k(), to: other(), if_absent: false });
+    let cases = [
+        (get(k()), false),
+        (delete(Condition::Absent), false),
+        (delete(Condition::None), true),
+        (rename, true),
+    ];
+    for (command, revokes) in cases {
+        for commit in [command.clone(), prepare(vec![command])] {
+            let mut fixture = Fixture::new();
+            for step in [set("old"), grant_lease(k()), commit.clone(), finish(true)] {
+                fixture.run(step);
+            }
+            assert_eq!(fixture.0.get(&k().fill_lease()) == Lookup::Miss, revokes, "{commit:?}");
+        }
+    }
+}
+
+#[test]
+fn nothing_reads_a_locked_key_after_its_deadline() {
+    let command = crate::collection::CollectionCommand::find(b"hsetex").unwrap();
+    let arguments = ["50", "always", "field", "1"].map(Bytes::from).to_vec();
+    let call = crate::collection::CollectionCall { command, arguments };
+    let hash = Command::OnCollection(OnCollection { key: k(), call });
+    for write in [set_full("brief", Content::Octets, Expiry::AfterMs(50), Condition::None), hash] {
+        let mut fixture = Fixture::new();
+        fixture.run(write);
+        fixture.run(prepare(vec![get(k())]));
+        assert!(matches!(fixture.run(get(k())), Reply::Found(Some(_))));
+        fixture.0.apply(&arbitrary::packed(60_000, 0, &[])).unwrap();
+        for read in [
+            get(k()),
+            Command::Txn(txn(vec![get(k())])),
+            Command::Txn(Txn::new(vec![(k(), Condition::Present)], Vec::new())),
+            Command::Copy(Copy { from: k(), to: other(), replace: true }),
+            Command::Prepare(Prepare::lock(TxnId(8), txn(vec![get(k())]))),
+        ] {
+            assert_eq!(fixture.rejected(read), Rejection::Locked);
+        }
+        fixture.run(finish(true));
+        assert_eq!(fixture.run(get(k())), Reply::Found(None));
     }
 }

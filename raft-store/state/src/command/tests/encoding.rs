@@ -8,7 +8,7 @@ use quorate_base::slot::SLOTS;
 use serde::Serialize;
 
 use super::*;
-use crate::map::{Entry, JITTER_PERCENT_MAX, SlotSet, lookup, put_lookup};
+use crate::map::{Entry, JITTER_PERCENT_MAX, Revision, SlotSet, lookup, put_lookup};
 
 #[test]
 fn batch_is_full_by_count_or_bytes() {
@@ -63,7 +63,7 @@ fn redis_command_encoding_is_stable() {
     let cases: [(Command, &[u8]); 11] = [
         (
             Command::Txn(Txn::new(
-                vec![(k(), Condition::AbsentSince(5)), (j(), Condition::Version(2))],
+                vec![(k(), Condition::AbsentSince(Revision(5))), (j(), Condition::Version(2))],
                 vec![Command::Get(Get::full(j())), delete(Condition::None)],
             )),
             b"\x12\x02\x03\0\0k\x04\x05\x03\0\x07j\x03\x02\0\0\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",

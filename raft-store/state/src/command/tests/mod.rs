@@ -5,6 +5,7 @@ mod budget;
 mod cross_group_txn;
 mod encoding;
 mod if_then_else;
+mod prepare_equivalence;
 mod redis;
 mod staging;
 mod store;

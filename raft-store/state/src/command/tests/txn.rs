@@ -86,7 +86,7 @@ fn recreated_key_fails_watch() {
 
 /// A transaction on `k`, which was found absent at the map's version.
 fn absent_since(map: &TtlMap) -> Command {
-    let watched = vec![(k(), Condition::AbsentSince(map.version()))];
+    let watched = vec![(k(), Condition::AbsentSince(map.revision()))];
     Command::Txn(Txn::new(watched, vec![get()]))
 }
 

@@ -26,8 +26,8 @@ use quorate_base::mutant;
 
 use super::keyspace::BulkLoad;
 use super::{
-    ChangeKind, Entry, FoundRecord, KeyLocation, Keyspace, SlotSet, Stamp, Transactions, entry, put_entry,
-    put_slot_set, slot_set,
+    ChangeKind, Entry, FoundRecord, KeyLocation, Keyspace, Revision, SlotSet, Stamp, Transactions, entry,
+    put_entry, put_slot_set, slot_set,
 };
 use crate::command::{AcquireSlots, AssignSlots, Content, CopySlots, Rejection, TxnId, put_txn_id, txn_id};
 
@@ -181,7 +181,7 @@ impl IncomingMigration {
         keyspace.discard(&copied.without(slots));
         txns.record_acquisition(*id, *from, keyspace);
         let all = keyspace.owned().union(slots);
-        keyspace.record_bulk_change(ChangeKind::AcquiredSlots(*from), *version);
+        keyspace.record_bulk_change(ChangeKind::AcquiredSlots(*from, Revision(*version)), newest);
         Ok(keyspace.set_owned(all))
     }
 

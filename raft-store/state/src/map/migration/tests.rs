@@ -119,7 +119,7 @@ fn migration_preserves_keys_versions_and_deadlines() {
         to.view().eviction_candidates(Position::default(), None).filter(|resident| resident.is_lock).count();
     assert_eq!(locks, 1, "the lock flag is preserved");
     // An `AbsentSince` from the source is still valid, and a write gets a higher version.
-    let condition = Condition::AbsentSince(watched);
+    let condition = Condition::AbsentSince(crate::map::Revision(watched));
     let Reply::Written(written) = apply(&mut to, 130 + AHEAD_MS, set("deleted", Expiry::Never, condition))
     else {
         panic!("the key was not written since")

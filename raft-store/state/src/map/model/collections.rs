@@ -91,6 +91,8 @@ impl Model {
         } else if old.is_some() {
             self.remove(&c.to);
             self.version += 1;
+        } else {
+            self.deleted.entry(c.to.clone()).or_default();
         }
         Ok(Reply::Collection(reply.encode()))
     }

@@ -37,6 +37,8 @@ pub(super) struct Model {
     entries: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
     pub(super) removed: BTreeMap<u16, u64>,
+    /// The keys that were deleted, and whether each ever had an entry to remove. A prepare resets it.
+    deleted: BTreeMap<Key, bool>,
     prepared: BTreeMap<TxnId, ModelTxn>,
     /// The time when each transaction was aborted, or `None` if it committed.
     decided: BTreeMap<TxnId, Option<u64>>,
@@ -64,6 +66,7 @@ impl Model {
             removed,
             prepared,
             decided,
+            deleted: BTreeMap::new(),
             incoming: None,
             invalidated: Vec::new(),
         }
@@ -73,6 +76,7 @@ impl Model {
         if time_ms >= self.time_ms {
             (self.time_ms, self.wall_ms) = (time_ms, wall_ms);
         }
+        self.purge_aborts();
         let (mut replies, mut retried) = (Vec::new(), BTreeMap::<&Key, Rejection>::new());
         for command in commands {
             let earlier = command.keys().find_map(|key| retried.get(key)).cloned();
@@ -150,6 +154,7 @@ impl Model {
 
     fn remove(&mut self, key: &Key) {
         if let Some(entry) = self.entries.remove(key) {
+            self.deleted.insert(key.clone(), true);
             self.record_tombstone(key.slot(), entry.version);
         }
     }
@@ -325,7 +330,7 @@ impl Model {
             | (Condition::Absent, None)
             | (Condition::Present, Some(_)) => Ok(entry),
             (Condition::Version(expected), Some(version)) if expected == version => Ok(entry),
-            (Condition::AbsentSince(since), None) if self.tombstone_version(key) <= since => Ok(entry),
+            (Condition::AbsentSince(since), None) if self.tombstone_version(key) <= since.0 => Ok(entry),
             _ => Err(Rejection::VersionMismatch { current }),
         }
     }
@@ -407,6 +412,7 @@ impl Model {
 
     fn delete(&mut self, c: &Delete) -> Result<Reply, Rejection> {
         let deleted = self.current(&c.key, c.condition)?.is_some();
+        self.deleted.entry(c.key.clone()).or_default();
         if deleted {
             self.remove(&c.key);
             self.version += 1;

@@ -10,6 +10,8 @@ pub(super) struct ModelTxn {
     /// Whether each key was present.
     keys: BTreeMap<Key, bool>,
     writes: BTreeMap<Key, Option<Entry>>,
+    /// The keys that it deletes, even if they are absent.
+    deleted: BTreeSet<Key>,
     flushed: BTreeSet<Key>,
     has_participants: bool,
     /// For a slot migration, the slots that the destination takes.
@@ -42,17 +44,34 @@ impl Model {
     }
 
     fn is_hidden(&self, key: &Key) -> bool {
-        let hides = |txn: &ModelTxn| txn.writes.contains_key(key) || txn.flushed.contains(key);
+        let hides = |txn: &ModelTxn| {
+            txn.writes.contains_key(key) || txn.deleted.contains(key) || txn.flushed.contains(key)
+        };
         self.prepared.values().any(|txn| txn.keys.contains_key(key) && hides(txn))
+    }
+
+    /// Returns whether only a lock keeps this key, or one of its fields, from expiring.
+    fn is_overdue(&self, key: &Key) -> bool {
+        let Some(entry) = self.entries.get(key).filter(|_| self.is_pinned(key)) else { return false };
+        self.is_expired(entry)
+            || field_expiry::field_deadlines(entry).iter().any(|(deadline, _)| *deadline <= self.time_ms)
+    }
+
+    pub(super) fn purge_aborts(&mut self) {
+        let now_ms = self.time_ms;
+        self.decided.retain(|_, since| since.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
     }
 
     pub(super) fn blocks(&self, command: &Command) -> bool {
         let mut uses = command.uses();
-        uses.any(|(key, access)| self.is_hidden(key) || access != Access::Reads && self.is_locked(key))
+        uses.any(|(key, access)| {
+            self.is_hidden(key) || self.is_overdue(key) || access != Access::Reads && self.is_locked(key)
+        })
     }
 
     pub(super) fn prepare(&mut self, c: &Prepare) -> Result<Reply, Rejection> {
         let mut scratch = self.clone();
+        scratch.deleted.clear();
         let reply = scratch.txn(&c.txn)?;
         if self.prepared.contains_key(&c.id) {
             return Err(Rejection::Aborted);
@@ -61,18 +80,20 @@ impl Model {
         let keys: BTreeMap<Key, bool> =
             txn.keys().map(|key| (key.clone(), self.visible(key).is_some())).collect();
         let version = |model: &Self, key| model.entries.get(key).map(|entry| entry.version);
-        let was_transient = |key: &Key| {
-            !scratch.entries.contains_key(key)
-                && scratch.removed.get(&key.slot()).is_some_and(|removed| *removed > self.version)
-                && txn.uses().any(|(used, access)| used == key && access != Access::Reads)
-        };
+        let was_removed = |key: &Key| scratch.deleted.get(key) == Some(&true);
         let changed =
-            keys.keys().filter(|key| was_transient(key) || version(self, key) != version(&scratch, key));
+            keys.keys().filter(|key| was_removed(key) || version(self, key) != version(&scratch, key));
         let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
         self.version = scratch.version;
         self.prepared.insert(
             c.id,
-            ModelTxn { keys, writes, has_participants: !c.participants.is_empty(), ..ModelTxn::default() },
+            ModelTxn {
+                keys,
+                writes,
+                deleted: scratch.deleted.keys().cloned().collect(),
+                has_participants: !c.participants.is_empty(),
+                ..ModelTxn::default()
+            },
         );
         Ok(reply)
     }
@@ -86,11 +107,11 @@ impl Model {
             self.decided.insert(c.id, None);
         }
         self.finish_release(txn.slots, c.commits);
-        if c.commits && !txn.writes.is_empty() {
+        if c.commits && !(txn.writes.is_empty() && txn.deleted.is_empty()) {
             self.version += 1;
             for (key, entry) in txn.writes {
                 self.record_tombstone(key.slot(), self.version);
-                let is_created = self.visible(&key).is_none();
+                let is_created = !txn.keys[&key];
                 match entry {
                     Some(entry) => {
                         let replaced = self.entries.insert(key, entry).is_some();
@@ -102,6 +123,7 @@ impl Model {
         }
         let flushed = txn.flushed.iter();
         let unlocked: Vec<&Key> = flushed.filter(|key| !self.is_locked(key)).collect();
+        self.version += u64::from(!unlocked.is_empty());
         unlocked.into_iter().for_each(|key| self.remove(key));
         Ok(Reply::Done)
     }
@@ -118,10 +140,7 @@ impl Model {
         if self.prepared.contains_key(&c.id) {
             return Ok(Reply::Done);
         }
-        let now_ms = self.time_ms;
-        self.decided
-            .retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
-        self.decided.insert(c.id, Some(now_ms));
+        self.decided.insert(c.id, Some(self.time_ms));
         Ok(Reply::Decided(false))
     }
 

@@ -9,7 +9,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::DEADLINE_MS_MAX;
 use quorate_base::slot::Slot;
 
-use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
+use super::{Decision, GroupTxns, Intent, LockedKey, PreparedTxn};
 use crate::chunk::Value;
 use crate::chunk::detached::DetachedValues;
 use crate::command::{put_txn_id, txn_id};
@@ -18,6 +18,11 @@ use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
 /// The flags of a locked key.
 const IS_PRESENT: u8 = 1;
 const IS_LOCK: u8 = 2;
+
+/// The kinds of write intents.
+const DELETE_ABSENT: u8 = 0;
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
 
 pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut DetachedValues) {
     let none = GroupTxns::default();
@@ -34,9 +39,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
         for LockedKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
             out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
-            put_option(out, change.as_ref(), |out, entry| {
-                put_option(out, entry.as_ref(), |out, entry| put_intent(out, entry, detached))
-            });
+            put_option(out, change.as_ref(), |out, intent| put_intent(out, intent, detached));
         }
         put_varint(out, flushed.len() as u64);
         for (namespace, slot) in flushed {
@@ -57,9 +60,19 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
     }
 }
 
-fn put_intent(out: &mut Vec<u8>, entry: &Entry, detached: &mut DetachedValues) {
-    put_value(out, &(entry.version, entry.deadline, entry.created_ms, entry.modified_ms));
-    detached.put(out, Value::of(entry));
+fn put_intent(out: &mut Vec<u8>, intent: &Intent, detached: &mut DetachedValues) {
+    match intent {
+        Intent::Put(entry) => {
+            out.push(PUT);
+            put_value(out, &(entry.version, entry.deadline, entry.created_ms, entry.modified_ms));
+            detached.put(out, Value::of(entry));
+        }
+        Intent::Delete { version } => {
+            out.push(DELETE);
+            put_varint(out, *version);
+        }
+        Intent::DeleteAbsent => out.push(DELETE_ABSENT),
+    }
 }
 
 fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
@@ -108,10 +121,10 @@ pub(crate) fn txns(
             Some(groups) => Decision::Committed(since_ms, groups),
             None => Decision::Aborted(since_ms),
         };
-        txns.decided.insert(id, decision);
+        txns.decide(id, decision);
     }
 
-    Ok(Transactions { shared: (!txns.is_empty()).then(|| Arc::new(txns)), last_commit: 0 })
+    Ok(Transactions { shared: (!txns.is_empty()).then(|| Arc::new(txns)), ..Transactions::default() })
 }
 
 fn locked_key(
@@ -121,17 +134,22 @@ fn locked_key(
 ) -> Result<LockedKey, DecodeError> {
     let key = Key::from_stored(input.bytes()?).ok().filter(|key| head.owned.contains(key.slot()));
     let key = key.ok_or(DecodeError::Invalid("locked key"))?.detached();
-    let new = |input: &mut Decoder| input.option(|input| intent(input, head, detached));
+    let new = |input: &mut Decoder| match input.u8()? {
+        PUT => intent_entry(input, head, detached).map(Intent::Put),
+        DELETE => Ok(Intent::Delete { version: input.varint()? }),
+        DELETE_ABSENT => Ok(Intent::DeleteAbsent),
+        other => Err(DecodeError::Unknown { what: "write intent", value: other.into() }),
+    };
     let (flags, change) = (input.u8()?, input.option(new)?);
     let is_lock = flags & IS_LOCK != 0;
-    let has_deadline = change.iter().flatten().any(|entry: &Entry| entry.deadline.is_some());
+    let has_deadline = matches!(&change, Some(Intent::Put(entry)) if entry.deadline.is_some());
     if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_deadline {
         return Err(DecodeError::Invalid("flags of a prepared key"));
     }
     Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
 }
 
-fn intent(
+fn intent_entry(
     input: &mut Decoder,
     head: &MapHeader,
     detached: &mut DetachedValues,

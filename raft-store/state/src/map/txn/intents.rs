@@ -10,10 +10,13 @@ use std::mem::swap;
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::DETACHED_BYTES_MAX;
+use quorate_base::mutant;
 
-use super::LockedKey;
-use crate::command::{Access, Command, Condition, Content, Reply, Set, Txn, Written};
-use crate::map::{Entry, KeyLocation, TtlMap, revoke_fill_lease};
+use super::{Intent, LockedKey};
+use crate::command::{Command, Condition, Content, Reply, Set, Txn, Written};
+use crate::map::fill_lease::revoke_fill_lease;
+use crate::map::keyspace::Deletion;
+use crate::map::{Entry, KeyLocation, TtlMap};
 
 /// What a transaction does with a key.
 #[derive(Debug)]
@@ -21,19 +24,13 @@ enum KeyUse {
     Read,
     /// Contains the write intent once the command has run.
     Overwritten(Option<Entry>),
-    Copied {
-        is_written: bool,
-    },
+    Copied,
 }
 
 impl KeyUse {
-    fn is_written(&self) -> bool {
-        matches!(self, Self::Overwritten(_) | Self::Copied { is_written: true })
-    }
-
     fn add(&mut self, other: &Self) {
         if !matches!((&*self, other), (Self::Read, Self::Read)) {
-            *self = Self::Copied { is_written: self.is_written() || other.is_written() };
+            *self = Self::Copied;
         }
     }
 }
@@ -55,22 +52,23 @@ impl<'t> Intents<'t> {
             uses.entry(key).and_modify(|earlier| earlier.add(&own)).or_insert(own);
         };
         for (key, _) in &txn.watched {
-            add(key, KeyUse::Copied { is_written: false });
+            add(key, KeyUse::Copied);
         }
         for command in &txn.commands {
             match command {
                 Command::Get(get) => add(&get.key, KeyUse::Read),
                 Command::Set(set) if is_plain(set) && !has_events => add(&set.key, KeyUse::Overwritten(None)),
                 other => {
-                    for (key, access) in other.own_keys() {
-                        add(key, KeyUse::Copied { is_written: access != Access::Reads });
+                    for (key, _) in other.own_keys() {
+                        add(key, KeyUse::Copied);
                     }
                 }
             }
         }
-        let copied = uses.iter().filter(|(_, used)| matches!(used, KeyUse::Copied { .. }));
+        let copied = uses.iter().filter(|(_, used)| matches!(used, KeyUse::Copied));
         let mut scratch = map.scratch_copy(&copied.map(|(key, _)| *key).collect::<BTreeSet<_>>());
         scratch.events().enable(has_events);
+        scratch.keyspace.track_deletions();
         Self { uses, scratch }
     }
 
@@ -101,20 +99,22 @@ impl<'t> Intents<'t> {
             let before = map.keyspace.find(at);
             let change = match used {
                 KeyUse::Read => None,
-                KeyUse::Overwritten(entry) => Some(entry),
-                KeyUse::Copied { is_written } => {
-                    let after = scratch.find(at);
-                    // A key that was created and removed again needs a write intent too, or a `WATCH` would miss it. It
-                    // has left a new tombstone version, which may also stem from another key in the slot.
-                    let was_transient = is_written
-                        && after.is_none()
-                        && scratch.slots().tombstone_version(at.slot) > map.keyspace.version();
-                    let has_changed = after.as_ref().map(|found| found.record.stamp.version)
-                        != before.as_ref().map(|found| found.record.stamp.version);
-                    (was_transient || has_changed).then(|| after.map(|found| found.to_entry()))
+                KeyUse::Overwritten(entry) => entry.map(Intent::Put),
+                KeyUse::Copied => {
+                    let old_version = before.as_ref().map(|found| found.record.stamp.version);
+                    let written =
+                        scratch.find(at).filter(|found| Some(found.record.stamp.version) != old_version);
+                    match (written, scratch.deletion(key)) {
+                        (Some(found), _) => Some(Intent::Put(found.to_entry())),
+                        (None, Some(Deletion::Removed(version))) => Some(Intent::Delete { version }),
+                        (None, Some(Deletion::Absent)) if !mutant!(DeleteAbsentLeavesNoIntent) => {
+                            Some(Intent::DeleteAbsent)
+                        }
+                        (None, _) => None,
+                    }
                 }
             };
-            let is_lock = change.is_some() && scratch.is_lock(at);
+            let is_lock = matches!(change, Some(Intent::Put(_))) && scratch.is_lock(at);
             let is_present = before.is_some_and(|found| map.view().is_alive(&found));
             keys.push(LockedKey { key: key.detached(), is_present, change, is_lock });
         }

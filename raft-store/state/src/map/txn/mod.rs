@@ -11,7 +11,8 @@
 //!
 //! From step 1 to step 2, no other command may modify a locked key or read one that has a write intent. A
 //! locked key does not expire, and a flush removes it only once it is unlocked. All keys therefore stay as
-//! the transaction saw them until it takes effect atomically with its last prepare.
+//! the transaction saw them until it takes effect atomically with its last prepare. Nothing may read a locked key whose
+//! deadline has passed.
 //!
 //! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared records an
 //! abort, so a late `prepare` is rejected. The abort record is kept for [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than
@@ -35,10 +36,10 @@ use quorate_base::limits::{
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
 
-use super::fill_lease::has_fill_leases;
+use super::keyspace::KeyWrite;
 use super::{
-    Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, Lookup, SlotSet,
-    TtlMap, revoke_fill_lease,
+    Entry, FoundRecord, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, Lookup, RecordValue,
+    Revision, SlotSet, Stamp, TtlMap,
 };
 use crate::command::{Access, Command, Content, Prepare, ProposalId, Rejection, TxnId};
 use crate::key_hash::KeyHash;
@@ -57,6 +58,8 @@ struct GroupTxns {
 
     /// The lock table, indexed by slot and key hash. It is derived from `prepared`.
     locks: BTreeMap<(Slot, KeyHash), Vec<LockEntry>>,
+    /// The abort records by their time. It is derived from `decided`.
+    aborts: BTreeSet<(u64, TxnId)>,
     /// The sum of [`PreparedTxn::bytes`].
     prepared_bytes: usize,
 }
@@ -89,10 +92,44 @@ struct LockedKey {
     key: Key,
     /// Whether the key was present. If so, it does not expire while it is locked.
     is_present: bool,
-    /// The write intent, if the transaction changes the key. `Some(None)` deletes the key.
-    change: Option<Option<Entry>>,
+    /// The write intent, if the transaction writes the key.
+    change: Option<Intent>,
     /// Whether the new entry is a client's distributed lock, which eviction spares.
     is_lock: bool,
+}
+
+/// A write intent: the stored form of a [`KeyWrite`].
+#[derive(Debug, Clone)]
+enum Intent {
+    Put(Entry),
+    Delete { version: u64 },
+    DeleteAbsent,
+}
+
+impl LockedKey {
+    /// Returns the entry that the key gets at the commit.
+    fn new_entry(&self) -> Option<&Entry> {
+        if let Some(Intent::Put(entry)) = &self.change { Some(entry) } else { None }
+    }
+
+    /// Makes the write intent visible at the keyspace's current revision.
+    fn commit(self, keyspace: &mut Keyspace) {
+        let Self { key, is_present, change: Some(intent), is_lock } = self else { return };
+        let at = KeyLocation::of(&key);
+        if !matches!(intent, Intent::DeleteAbsent) {
+            // A read may have found the key absent at a revision above the reserved version.
+            keyspace.record_tombstone(at.slot, keyspace.version());
+        }
+        match intent {
+            Intent::Put(Entry { value, content, version, deadline, created_ms, modified_ms, .. }) => {
+                let stamp = &Stamp { version, deadline, created_ms, modified_ms, is_lock };
+                let value = RecordValue::Owned(value);
+                keyspace.install(at, KeyWrite::Put { stamp, content: &content, value, created: !is_present });
+            }
+            Intent::Delete { version } => keyspace.install(at, KeyWrite::Delete { version }),
+            Intent::DeleteAbsent => keyspace.install(at, KeyWrite::DeleteAbsent),
+        }
+    }
 }
 
 /// A commit or abort record, with the group time of the decision in ms.
@@ -136,12 +173,12 @@ impl PreparedTxn {
     /// because that differs between replicas.
     fn bytes(&self) -> usize {
         const KEY_EXTRA_BYTES: usize = 64;
-        let value = |locked: &LockedKey| match &locked.change {
-            Some(Some(Entry { content: Content::Collection(collection), .. })) => {
+        let value = |locked: &LockedKey| match locked.new_entry() {
+            Some(Entry { content: Content::Collection(collection), .. }) => {
                 collection.encoded_len().min(TXN_PREPARED_COLLECTION_BYTES_MAX)
             }
-            Some(Some(entry)) => entry.value.len(),
-            _ => 0,
+            Some(entry) => entry.value.len(),
+            None => 0,
         };
         let keys =
             self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked));
@@ -202,6 +239,20 @@ impl GroupTxns {
         Some((txn, unlocked))
     }
 
+    fn decide(&mut self, id: TxnId, decision: Decision) {
+        self.forget(id);
+        if let Decision::Aborted(since_ms) = decision {
+            self.aborts.insert((since_ms, id));
+        }
+        self.decided.insert(id, decision);
+    }
+
+    fn forget(&mut self, id: TxnId) {
+        if let Some(Decision::Aborted(since_ms)) = self.decided.remove(&id) {
+            self.aborts.remove(&(since_ms, id));
+        }
+    }
+
     fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> Self {
         let mut subset = Self::default();
         for key in keys {
@@ -240,8 +291,8 @@ pub struct Transactions {
     /// The transaction state, shared with frozen copies. It is `None` when empty, so that the usual key
     /// command checks only one pointer.
     shared: Option<Arc<GroupTxns>>,
-    /// The version that [`Self::last_commit`] returns. Snapshots do not store it.
-    last_commit: u64,
+    /// The revision that [`Self::last_commit`] returns. Snapshots do not store it.
+    last_commit: Revision,
 }
 
 impl TtlMap {
@@ -273,10 +324,8 @@ impl TtlMap {
         }
         // Reserve the versions of the intents, because the reply reports them.
         self.keyspace.skip_to_version(intents.scratch.version());
-        mutant!(SeePrepared => for LockedKey { key, change, is_lock, .. } in &txn.keys {
-            if let Some(change) = change {
-                self.txns.apply_intent(key, change.clone(), *is_lock, &mut self.keyspace, &self.invalidations);
-            }
+        mutant!(SeePrepared => for locked in &txn.keys {
+            locked.clone().commit(&mut self.keyspace);
         });
         for key in self.txns.make_mut().lock(prepare.id, txn) {
             self.keyspace.suspend_expiry(&key);
@@ -333,7 +382,6 @@ impl Transactions {
         id: TxnId,
         commits: bool,
         keyspace: &mut Keyspace,
-        invalidations: &InvalidationTable,
         events: &mut KeyEvents,
     ) -> Option<SlotSet> {
         let (txn, unlocked) = Arc::make_mut(self.shared.as_mut()?).unlock(id)?;
@@ -347,53 +395,24 @@ impl Transactions {
         }
         let flushed: Vec<&Key> = unlocked.iter().filter(|key| txn.has_flushed(key)).collect();
         if commits && txn.keys.iter().any(|locked| locked.change.is_some()) {
-            // A local read may have seen the old entries at a group version above the versions reserved for
-            // the new ones. A fresh version shows that these keys have changed since.
-            let version = keyspace.next_version();
-            for LockedKey { key, change, is_lock, .. } in txn.keys {
-                let Some(entry) = change else { continue };
-                keyspace.record_tombstone(key.slot(), version);
-                self.apply_intent(&key, entry, is_lock, keyspace, invalidations);
+            // Reads may have seen the old entries at the current revision, so the commit needs a new one.
+            keyspace.next_version();
+            self.last_commit = keyspace.revision();
+            // A key sorts before its fill lease, so it does not revoke a marker of the same transaction.
+            for locked in txn.keys {
+                locked.commit(keyspace);
             }
-            self.last_commit = version;
+        }
+        if !flushed.is_empty() {
+            keyspace.next_version();
         }
         for key in flushed {
             keyspace.remove_unlocked(KeyLocation::of(key));
         }
         if commits {
             events.extend(txn.events);
-            if has_fill_leases(keyspace) {
-                self.revoke_fill_leases(&unlocked, keyspace);
-            }
         }
         txn.slots
-    }
-
-    /// Revokes the fill leases of the keys that a commit has unlocked. A lease that is part of a transaction is spared,
-    /// because it is locked together with its key, and the write intent of that transaction decides its fate.
-    fn revoke_fill_leases(&self, unlocked: &[Key], keyspace: &mut Keyspace) {
-        let own: BTreeSet<&Key> = unlocked.iter().collect();
-        for key in unlocked {
-            let lease = key.fill_lease();
-            if !own.contains(&lease) && self.key_lock(KeyLocation::of(&lease)).is_none() {
-                revoke_fill_lease(keyspace, KeyLocation::of(key));
-            }
-        }
-    }
-
-    /// Gives a key exactly this entry, with its version, or removes it.
-    fn apply_intent(
-        &self,
-        key: &Key,
-        entry: Option<Entry>,
-        is_lock: bool,
-        keyspace: &mut Keyspace,
-        invalidations: &InvalidationTable,
-    ) {
-        let at = KeyLocation::of(key);
-        let Some(entry) = entry else { return keyspace.remove_unlocked(at) };
-        let created = KeyView::new(keyspace, self, invalidations).visible(at).is_none();
-        keyspace.put_entry(at, entry, is_lock, created);
     }
 
     /// Records a flush for locked keys. They are hidden from now on, and removed once they are unlocked.
@@ -415,7 +434,7 @@ impl Transactions {
 
     /// Prepares a keyspace that was just restored with these transactions: its locked keys must not expire.
     pub(super) fn attach(&mut self, keyspace: &mut Keyspace) {
-        self.last_commit = keyspace.version();
+        self.last_commit = keyspace.revision();
         let locks = self.shared.iter().flat_map(|txns| txns.locks.values());
         for (key, _) in locks.flatten() {
             keyspace.suspend_expiry(key);
@@ -424,7 +443,7 @@ impl Transactions {
 
     fn locks_on(&self, keys: &BTreeSet<&Key>) -> Self {
         let locking = self.shared.as_ref().filter(|txns| !txns.locks.is_empty());
-        Self { shared: locking.map(|txns| Arc::new(txns.locks_on(keys.iter().copied()))), last_commit: 0 }
+        Self { shared: locking.map(|txns| Arc::new(txns.locks_on(keys.iter().copied()))), ..Self::default() }
     }
 
     fn make_mut(&mut self) -> &mut GroupTxns {
@@ -455,12 +474,12 @@ impl Transactions {
     /// Records that the destination of a slot migration has taken the slots of `source`.
     pub(crate) fn record_acquisition(&mut self, id: TxnId, source: GroupId, keyspace: &Keyspace) {
         self.insert_commit(id, vec![source], keyspace.time_ms());
-        self.last_commit = keyspace.version();
+        self.last_commit = keyspace.revision();
     }
 
     fn insert_commit(&mut self, id: TxnId, participants: Vec<GroupId>, now_ms: u64) {
         if !mutant!(ForgetDecision) {
-            self.make_mut().decided.insert(id, Decision::Committed(now_ms, participants));
+            self.make_mut().decide(id, Decision::Committed(now_ms, participants));
         }
     }
 
@@ -471,24 +490,28 @@ impl Transactions {
             None if self.is_prepared(id) => return Ok(None),
             None => {}
         }
-        let decided = &mut self.make_mut().decided;
-        let is_retained = |decision: &Decision| match decision {
-            Decision::Committed(..) => true,
-            Decision::Aborted(since_ms) => now_ms.saturating_sub(*since_ms) <= TXN_ABORT_RECORD_TTL_MS,
-        };
-        decided.retain(|_, decision| is_retained(decision));
-        if decided.len() >= TXNS_DECIDED_MAX {
+        let txns = self.make_mut();
+        if txns.decided.len() >= TXNS_DECIDED_MAX {
             return Err(Rejection::Locked);
         }
         // The other participants will roll back, so the abort must be recorded to reject a later `prepare`.
-        decided.insert(id, Decision::Aborted(now_ms));
+        txns.decide(id, Decision::Aborted(now_ms));
         Ok(Some(false))
+    }
+
+    /// Deletes the abort records that are older than [`TXN_ABORT_RECORD_TTL_MS`].
+    pub(super) fn purge_aborts(&mut self, now_ms: u64) {
+        while let Some(&(since_ms, id)) = self.shared.as_ref().and_then(|txns| txns.aborts.first())
+            && now_ms.saturating_sub(since_ms) > TXN_ABORT_RECORD_TTL_MS
+        {
+            self.forget_decisions(&[id]);
+        }
     }
 
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
         if self.shared.is_some() {
-            let decided = &mut self.make_mut().decided;
-            ids.iter().for_each(|id| drop(decided.remove(id)));
+            let txns = self.make_mut();
+            ids.iter().for_each(|id| txns.forget(*id));
             self.tidy();
         }
     }
@@ -533,30 +556,6 @@ impl Transactions {
         txns.is_some_and(|txns| !txns.prepared.is_empty() || txns.decided.values().any(is_open))
     }
 
-    /// Returns whether the command conflicts with a transaction's lock.
-    pub fn is_blocked_by_lock(&self, command: &Command) -> bool {
-        mutant!(ReadLockedSources => if command.nested().chain([command]).any(Command::may_be_too_costly) {
-            let mut written = command.uses().filter(|(_, access)| *access != Access::Reads);
-            return written.any(|(key, _)| self.key_lock(KeyLocation::of(key)).is_some());
-        });
-        let is_blocked = |(key, access): (&Key, Access)| {
-            self.key_lock(KeyLocation::of(key)).is_some_and(|lock| lock.is_hidden || access != Access::Reads)
-        };
-        self.has_locked_keys() && command.uses().any(is_blocked)
-    }
-
-    /// Like [`Self::is_blocked_by_lock`], but for the time after the transactions for which `is_finishing` is true.
-    pub fn stays_blocked(&self, command: &Command, is_finishing: impl Fn(TxnId) -> bool) -> bool {
-        let Some(txns) = self.shared.as_ref().filter(|_| self.is_blocked_by_lock(command)) else {
-            return false;
-        };
-        command.uses().any(|(key, access)| {
-            let mut holders = txns.holders(KeyLocation::of(key)).iter();
-            holders
-                .any(|holder| (holder.lock.is_hidden || access != Access::Reads) && !is_finishing(holder.id))
-        })
-    }
-
     pub(crate) fn is_locked(&self, key: &Key) -> bool {
         self.has_locked_keys() && self.key_lock(KeyLocation::of(key)).is_some()
     }
@@ -568,10 +567,10 @@ impl Transactions {
         let holder = txns.holders(KeyLocation::of(key)).first()?;
         let keys = &txns.prepared.get(&holder.id)?.keys;
         match keys[keys.binary_search_by(|locked| locked.key.cmp(key)).ok()?].change.as_ref()? {
-            Some(entry) => {
+            Intent::Put(entry) => {
                 (entry.len <= SMALL_COLLECTION_BYTES_MAX as u64).then(|| Lookup::Hit(entry.clone()))
             }
-            None => Some(Lookup::Miss),
+            Intent::Delete { .. } | Intent::DeleteAbsent => Some(Lookup::Miss),
         }
     }
 
@@ -590,9 +589,7 @@ impl Transactions {
 
     /// Returns the locked keys, each with the entry of its write intent, if any.
     pub(super) fn locked_keys(&self) -> impl Iterator<Item = (&Key, Option<&Entry>)> {
-        self.prepared()
-            .flat_map(|txn| &txn.keys)
-            .map(|locked| (&locked.key, locked.change.as_ref().and_then(Option::as_ref)))
+        self.prepared().flat_map(|txn| &txn.keys).map(|locked| (&locked.key, locked.new_entry()))
     }
 
     pub(super) fn locked_slots(&self) -> impl Iterator<Item = Slot> {
@@ -611,9 +608,9 @@ impl Transactions {
         holders.filter(|holder| holder.lock.is_hidden).map(|holder| holder.lock.since_ms).min()
     }
 
-    /// Returns the version at which a cross-group transaction last committed here. After a restore, it is at
-    /// least the map's version at that time.
-    pub fn last_commit(&self) -> u64 {
+    /// Returns the revision at which a cross-group transaction last committed here. After a restore, it is at
+    /// least the map's revision at that time.
+    pub fn last_commit(&self) -> Revision {
         self.last_commit
     }
 
@@ -647,16 +644,53 @@ impl KeyView<'_> {
     /// If a read of this key at `now_ms` depends on an undecided transaction, returns the group time (ms)
     /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
     pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
-        let lock = self.txns.key_lock(KeyLocation::of(key))?;
-        let passed_deadline = || {
-            let record = self.keyspace.find(KeyLocation::of(key))?.record;
-            record
-                .stamp
-                .deadline
-                .into_iter()
-                .chain(record.field_deadline)
-                .find(|deadline| *deadline <= now_ms)
+        let at = KeyLocation::of(key);
+        let lock = self.txns.key_lock(at)?;
+        self.blocks_reads(lock, at, now_ms).then_some(lock.since_ms)
+    }
+
+    /// Like [`Self::undecided_since`], for a scan or a count of all keys.
+    pub fn key_set_undecided_since(&self, now_ms: u64) -> Option<u64> {
+        let is_overdue = |locked: &LockedKey| {
+            let found = self.keyspace.find(KeyLocation::of(&locked.key));
+            locked.is_present && found.is_some_and(|found| found.record.stamp.is_expired(now_ms))
         };
-        (lock.is_hidden || lock.is_present && passed_deadline().is_some()).then_some(lock.since_ms)
+        let undecided =
+            self.txns.prepared().filter(|txn| txn.hides_keys() || txn.keys.iter().any(is_overdue));
+        undecided.map(|txn| txn.since_ms).min()
+    }
+
+    /// Returns whether the command conflicts with a transaction's lock.
+    #[inline]
+    pub fn is_blocked_by_lock(&self, command: &Command) -> bool {
+        self.txns.has_locked_keys() && self.stays_blocked(command, self.keyspace.time_ms(), |_| false)
+    }
+
+    /// Like [`Self::is_blocked_by_lock`], but at `now_ms`, and after the transactions for which `is_finishing` is true.
+    pub fn stays_blocked(
+        &self,
+        command: &Command,
+        now_ms: u64,
+        is_finishing: impl Fn(TxnId) -> bool,
+    ) -> bool {
+        let Some(txns) = self.txns.shared.as_ref().filter(|_| !mutant!(ReleaseEarly)) else { return false };
+        mutant!(ReadLockedSources => if command.nested().chain([command]).any(Command::may_be_too_costly) {
+            return command.written_keys().any(|key| self.txns.is_locked(key));
+        });
+        command.uses().any(|(key, access)| {
+            let at = KeyLocation::of(key);
+            let mut holders = txns.holders(at).iter().filter(|holder| !is_finishing(holder.id));
+            holders.any(|holder| access != Access::Reads || self.blocks_reads(holder.lock, at, now_ms))
+        })
+    }
+
+    /// Returns whether a lock makes the readers of its key wait, in the log and outside it. This includes further read
+    /// locks, which could otherwise overlap and keep the key alive forever.
+    fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: u64) -> bool {
+        let is_due = |found: FoundRecord<'_>| {
+            let mut deadlines = found.record.stamp.deadline.into_iter().chain(found.record.field_deadline);
+            deadlines.any(|deadline| deadline <= now_ms)
+        };
+        lock.is_hidden || lock.is_present && self.keyspace.find(at).is_some_and(is_due)
     }
 }

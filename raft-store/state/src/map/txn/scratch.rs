@@ -51,7 +51,7 @@ impl TtlMap {
                 copy.keyspace.record_tombstone(at.slot, removed);
             }
             if let Some(found) = self.keyspace.find(at) {
-                copy.keyspace.put_entry(at, found.to_entry(), found.record.stamp.is_lock, false);
+                copy.keyspace.put_entry(at, found.to_entry(), found.record.stamp.is_lock);
             }
         }
         copy
@@ -61,7 +61,7 @@ impl TtlMap {
 /// Adds a previously read entry, possibly from another map, to a scratch keyspace.
 fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.raise_version(entry.version);
-    keyspace.put_entry(KeyLocation::of(key), entry.clone(), false, false);
+    keyspace.put_entry(KeyLocation::of(key), entry.clone(), false);
 }
 
 /// Converts the field deadlines of a hash that was read at `read_ms` to a dry run's clock. No field is due afterwards,
@@ -427,9 +427,9 @@ impl DryRun {
                     continue;
                 }
                 // Deleting an absent key still matters, because it revokes a fill lease.
-                let done = done.get(key).and_then(Option::as_ref).filter(|_| before.is_none());
-                let deletes = |command: &&&Command| matches!(command, Command::Delete(_));
-                commands.extend(done.and_then(|done| done.iter().find(deletes)).copied().cloned());
+                if before.is_none() && self.map.keyspace.deletion(key).is_some() {
+                    commands.push(Command::Delete(Delete { key: key.clone(), condition: Condition::None }));
+                }
                 continue;
             };
             if let Some(lock) = self.lock(key) {
@@ -606,6 +606,7 @@ fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
     map.keyspace.advance(time_ms, time_ms);
     map.keyspace.set_ttl_policies(ttl_policies);
+    map.keyspace.track_deletions();
     map
 }
 

@@ -12,7 +12,7 @@ use quorate_base::key::{Key, NAMESPACE_BYTES, NamespaceId};
 use quorate_base::limits::BATCH_COMMANDS_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyLocation, SlotSet};
+use super::{KeyLocation, Revision, SlotSet};
 use crate::command::Invalidation;
 
 /// The size of a buffer that the keys of several changes share.
@@ -47,9 +47,9 @@ impl ChangeFeed {
         self.is_enabled
     }
 
-    pub(super) fn record(&mut self, version: u64, time_ms: u64, kind: ChangeKind) {
+    pub(super) fn record(&mut self, change: ChangeRecord) {
         if self.is_enabled {
-            self.changes.push(ChangeRecord { kind, version, time_ms });
+            self.changes.push(change);
         }
     }
 
@@ -66,9 +66,12 @@ impl ChangeFeed {
 pub struct ChangeRecord {
     /// The kind of change, and the keys that it affects.
     pub kind: ChangeKind,
-    /// For a put, the key's new version. For any other change, the highest version of any key in the group at
-    /// that time.
+    /// For a put, the key's new version. For a removal, at least the version of what was removed, and less than that of
+    /// the key's next put.
     pub version: u64,
+    /// The revision at which the change became visible. The changes of a cross-group commit share one, and expiry and
+    /// eviction have that of the change before them.
+    pub revision: Revision,
     /// The group time of the change, in ms.
     pub time_ms: u64,
 }
@@ -86,8 +89,8 @@ pub enum ChangeKind {
     /// removed from memory.
     Invalidated(Invalidation, SlotSet),
     /// Slots migrated here from this group. Their earlier changes are in that group's feed, up to this
-    /// record's version.
-    AcquiredSlots(GroupId),
+    /// revision.
+    AcquiredSlots(GroupId, Revision),
 }
 
 /// The reason why a key was removed.
@@ -106,7 +109,7 @@ impl ChangeRecord {
     pub fn key(&self) -> Option<&Key> {
         match &self.kind {
             ChangeKind::Put(key) | ChangeKind::Removed(key, _) => Some(key),
-            ChangeKind::Flushed(..) | ChangeKind::Invalidated(..) | ChangeKind::AcquiredSlots(_) => None,
+            ChangeKind::Flushed(..) | ChangeKind::Invalidated(..) | ChangeKind::AcquiredSlots(..) => None,
         }
     }
 }
@@ -142,7 +145,7 @@ mod tests {
                 ChangeKind::Put(_) => "put".to_owned(),
                 ChangeKind::Removed(_, cause) => format!("{cause:?}").to_lowercase(),
                 ChangeKind::Flushed(namespace, _) => format!("flush {namespace:?}"),
-                ChangeKind::AcquiredSlots(from) => format!("took from {from}"),
+                ChangeKind::AcquiredSlots(from, _) => format!("took from {from}"),
                 ChangeKind::Invalidated(..) => unreachable!("nothing is invalidated here"),
             };
             format!("{kind} {} v{}", key.unwrap_or_default(), change.version)
@@ -158,7 +161,7 @@ mod tests {
         assert_eq!(apply(&mut map, 2, &[set("b", Expiry::AfterMs(5))]), ["put b v2"]);
         let delete = |name| Command::Delete(Delete { key: key(name), condition: Condition::None });
         assert_eq!(apply(&mut map, 3, &[delete("a"), delete("a")]), ["delete a v3"]);
-        assert_eq!(apply(&mut map, 7, &[set("b", Expiry::AfterMs(5))]), ["expire b v4", "put b v4"]);
+        assert_eq!(apply(&mut map, 7, &[set("b", Expiry::AfterMs(5))]), ["expire b v3", "put b v4"]);
         assert_eq!(apply(&mut map, 12, &[]), ["expire b v4"]);
         apply(&mut map, 13, &[set("c", Expiry::Never), set("d", Expiry::Never)]);
         let victim = map.view().eviction_candidates(Position::default(), None).next().unwrap().victim;

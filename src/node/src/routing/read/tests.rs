@@ -2,7 +2,7 @@
 
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_group::QueryResult;
-use quorate_state::map::ValuePart;
+use quorate_state::map::{Revision, ValuePart};
 
 use super::*;
 
@@ -13,8 +13,12 @@ fn read_within(staleness: Option<u64>) -> Read {
 }
 
 fn response_with(found: Lookup) -> GroupResponse {
-    let reading =
-        QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![found]) };
+    let reading = QueryResult {
+        time_ms: 9,
+        revision: Revision(1),
+        last_commit: Revision(0),
+        output: QueryOutput::Keys(vec![found]),
+    };
     GroupResponse { reading, staleness_ms: Some(100) }
 }
 

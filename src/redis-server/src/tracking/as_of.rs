@@ -1,0 +1,50 @@
+//! Decides whether a reply includes a change of its key.
+
+use quorate_node::ReadOk;
+use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, Revision};
+
+/// The place of a reply or a change in the history of a key. The default is before every change.
+///
+/// A read outside the log knows its revision. A command in the log knows only the key's version, because a cross-group
+/// transaction replies before its writes get a revision. Each is compared only with its own kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct AsOf {
+    revision: Revision,
+    version: u64,
+}
+
+impl AsOf {
+    /// A change that no reply includes.
+    pub(super) const LATEST: Self = Self { revision: Revision(u64::MAX), version: u64::MAX };
+
+    pub(super) fn read(found: &ReadOk) -> Self {
+        Self { revision: found.revision, version: found.entry.as_ref().map_or(0, |entry| entry.version) }
+    }
+
+    pub(super) fn version(version: u64) -> Self {
+        Self { revision: Revision::earliest_with(version), version }
+    }
+
+    pub(super) fn change(change: &ChangeRecord) -> Self {
+        // Expiry and eviction do not advance the counter, so they count as the next change.
+        let is_uncounted =
+            matches!(change.kind, ChangeKind::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
+        let step = u64::from(is_uncounted);
+        Self { revision: Revision(change.revision.0 + step), version: change.version + step }
+    }
+
+    /// Returns whether this reply certainly includes a change.
+    pub(super) fn includes(self, change: Self) -> bool {
+        change.revision <= self.revision || change.version <= self.version
+    }
+
+    /// Combines two replies into one that includes a change only if both do.
+    pub(super) fn oldest(self, other: Self) -> Self {
+        Self { revision: self.revision.min(other.revision), version: self.version.min(other.version) }
+    }
+
+    /// Combines two changes into one that a reply includes only if it includes both.
+    pub(super) fn newest(self, other: Self) -> Self {
+        Self { revision: self.revision.max(other.revision), version: self.version.max(other.version) }
+    }
+}
