@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::mutant;
 use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, decode_commands};
-use quorate_state::map::SlotSet;
+use quorate_state::map::TtlMap;
 use tokio::sync::Notify;
 
 use crate::leadership::Leadership;
@@ -100,10 +100,10 @@ impl Queues {
         !queues_for_reads(prepare) && waiters.any(|number| number <= last)
     }
 
-    /// Returns whether a prepare would lock a key with the prefix of a waiting invalidation up to number `last`.
-    fn starves_invalidation(&self, prepare: &Command, last: u64) -> bool {
+    /// Returns whether a prepare would lock a key that a waiting invalidation up to number `last` covers.
+    fn starves_invalidation(&self, prepare: &Command, last: u64, map: &TtlMap) -> bool {
         let mut waiting = self.invalidations.range(..=last).flat_map(|(_, all)| all);
-        waiting.any(|invalidation| prepare.keys().any(|key| has_prefix(key, invalidation)))
+        waiting.any(|invalidation| map.would_block_invalidation(prepare, invalidation))
     }
 
     fn remove(&mut self, number: u64) {
@@ -197,13 +197,14 @@ impl LatchTable {
         Some(ticket)
     }
 
-    /// Waits until no prepare in the batch `starves` any of the requests that are queued now.
+    /// Waits until no prepare in the batch `starves` any of the requests that are queued now. That function
+    /// receives the number of the last such request.
     async fn give_way(
         &self,
         batch: &Batch,
-        starves: fn(&Queues, &Command, u64) -> bool,
+        starves: impl Fn(&Command, u64) -> bool,
     ) -> Result<(), Contended> {
-        if batch.latch.is_some() || !self.has_requests.load(Ordering::Acquire) {
+        if !self.has_requests.load(Ordering::Acquire) {
             return Ok(());
         }
         let mut prepares = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
@@ -211,8 +212,11 @@ impl LatchTable {
         let last = self.state.lock().last_number;
         loop {
             let ticket_dropped = self.ticket_dropped.notified();
-            if !prepares.iter().any(|prepare| starves(&self.state.lock(), prepare, last)) {
+            if !prepares.iter().any(|prepare| starves(prepare, last)) {
                 return Ok(());
+            }
+            if batch.latch.is_some() {
+                return Err(Contended::WouldDeadlock);
             }
             if batch.is_joined() {
                 return Err(Contended::Joined);
@@ -274,11 +278,22 @@ fn invalidations_in(commands: &[Command]) -> impl Iterator<Item = &Invalidation>
     })
 }
 
-/// Returns whether the invalidation is by a prefix of this key.
-fn has_prefix(key: &Key, invalidation: &Invalidation) -> bool {
-    matches!(invalidation, Invalidation::Prefix(..))
-        && key.namespace() == invalidation.namespace()
-        && key.user_key().starts_with(invalidation.name())
+/// Returns a command that conflicts with the same locks as any other write to the key.
+fn write_to(key: &Key) -> Command {
+    Command::Delete(Delete { key: key.clone(), condition: Condition::None })
+}
+
+/// Decodes a batch to compare it with locks. An import does not declare its keys, so a write stands for each.
+fn lockable_commands(batch: &Batch) -> Vec<Command> {
+    let mut commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+    let mut imported = Vec::new();
+    for command in &commands {
+        if let Command::Import(import) = command {
+            imported.extend(import.keys.iter().map(|copied| write_to(&copied.key)));
+        }
+    }
+    commands.append(&mut imported);
+    commands
 }
 
 fn is_prepare(command: &Command) -> bool {
@@ -331,8 +346,7 @@ impl Latches {
         ticket.ready().await;
         let _expedited = self.batcher.cleanup.expedite();
         self.batcher.async_writes.await_admitted().await;
-        let write = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
-        let writes: Vec<Command> = keys.iter().map(write).collect();
+        let writes: Vec<Command> = keys.iter().map(write_to).collect();
         let is_locked = || {
             let map = self.leadership.map.read();
             writes.iter().any(|write| map.view().is_blocked_by_lock(write))
@@ -359,11 +373,19 @@ impl Latches {
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
         // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before the batch has
         // a ticket, so that two readers cannot wait for each other.
-        self.table.give_way(batch, Queues::starves_lock_waiter).await?;
+        if batch.latch.is_none() {
+            let starves =
+                |prepare: &Command, last| self.table.state.lock().starves_lock_waiter(prepare, last);
+            self.table.give_way(batch, starves).await?;
+        }
         let tickets = self.queue_for_keys(batch).await?;
         // This comes last, because an invalidation may have arrived in the meantime. It waits for no ticket.
         if self.table.has_invalidations() {
-            self.table.give_way(batch, Queues::starves_invalidation).await?;
+            let starves = |prepare: &Command, last| {
+                let map = self.leadership.map.read();
+                self.table.state.lock().starves_invalidation(prepare, last, &map)
+            };
+            self.table.give_way(batch, starves).await?;
         }
         Ok(tickets)
     }
@@ -377,7 +399,7 @@ impl Latches {
         if batch.latch.is_some() || !self.leadership.applied.has_locked_keys() {
             return Ok(tickets);
         }
-        let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+        let commands = lockable_commands(batch);
         if !self.stays_locked(&commands) {
             return Ok(tickets);
         }
@@ -389,6 +411,10 @@ impl Latches {
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
         tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));
+        if invalidations_in(&commands).next().is_some() {
+            // The prepares that are proposed already may lock more of the keys.
+            self.batcher.async_writes.await_admitted().await;
+        }
         self.wait_while(|| self.stays_locked(&commands)).await;
         Ok(tickets)
     }
@@ -402,11 +428,8 @@ impl Latches {
     fn stays_locked(&self, commands: &[Command]) -> bool {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
-        if invalidations_in(commands).next().is_some() {
-            let locked = map.txns().locked_keys_in(&SlotSet::all());
-            if invalidations_in(commands).any(|one| locked.iter().any(|key| has_prefix(key, one))) {
-                return true;
-            }
+        if invalidations_in(commands).any(|invalidation| map.blocks_invalidation(invalidation)) {
+            return true;
         }
         let finishing = self.batcher.cleanup.finishing();
         commands.iter().any(|command| map.view().stays_blocked(command, now_ms, |id| finishing.contains(&id)))

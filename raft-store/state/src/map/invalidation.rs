@@ -19,11 +19,12 @@ use quorate_base::mutant;
 use quorate_base::slot::{SLOTS, Slot};
 
 use super::{
-    ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions,
+    ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions, TtlMap,
     put_slot_set, slot_set,
 };
 use crate::command::{
-    Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim, fill_token,
+    Command, Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim,
+    fill_token,
 };
 
 /// The invalidations that have not been purged yet.
@@ -219,19 +220,38 @@ impl InvalidationTable {
     }
 }
 
+impl TtlMap {
+    /// Returns whether the lock of a transaction would make the group reject the invalidation.
+    pub fn blocks_invalidation(&self, invalidation: &Invalidation) -> bool {
+        covers_locked_key(invalidation, &self.keyspace, &self.txns)
+    }
+
+    /// Returns whether the locks that `prepare` takes would make the group reject the invalidation.
+    pub fn would_block_invalidation(&self, prepare: &Command, invalidation: &Invalidation) -> bool {
+        let mut sets = prepare.nested().filter_map(Command::as_set);
+        prepare.keys().any(|key| covers_key(invalidation, key, None, &self.keyspace))
+            || sets.any(|set| covers_key(invalidation, &set.key, set.content.tags(), &self.keyspace))
+    }
+}
+
 /// Returns whether the invalidation covers a locked key or its write intent.
 fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Transactions) -> bool {
-    let has =
-        |tags: Option<&Tags>, tag: &[u8]| tags.is_some_and(|tags| tags.iter().any(|other| other == tag));
-    txns.locked_keys().any(|(key, change): (&Key, _)| match invalidation {
+    txns.locked_keys().any(|(key, intent)| {
+        covers_key(invalidation, key, intent.and_then(|entry| entry.content.tags()), keyspace)
+    })
+}
+
+/// Returns whether the invalidation covers a key, either as it is stored or once it has `new_tags`.
+fn covers_key(invalidation: &Invalidation, key: &Key, new_tags: Option<&Tags>, keyspace: &Keyspace) -> bool {
+    match invalidation {
         _ if key.namespace() & !FILL_LEASES != invalidation.namespace() => false,
         Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
         Invalidation::Tag(_, tag) => {
-            let stored = keyspace.stored(KeyLocation::of(key));
-            has(change.and_then(|entry| entry.content.tags()), tag)
-                || has(stored.as_ref().and_then(|entry| entry.content.tags()), tag)
+            let stored = keyspace.find(KeyLocation::of(key));
+            new_tags.is_some_and(|tags| tags.iter().any(|other| other == &tag[..]))
+                || stored.is_some_and(|found| found.record.tags().any(|other| other == &tag[..]))
         }
-    })
+    }
 }
 
 /// The result of one step of the scan for invalidated entries.

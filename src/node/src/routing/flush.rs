@@ -11,11 +11,10 @@ use quorate_group::Batch;
 use quorate_state::command::{Command, Flush, Invalidate, Invalidation, Rejection, Reply};
 use quorate_state::map::SlotSet;
 use quorate_util::outcome::Outcome;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::keyspace::QueryRange;
 use crate::errors::partly_applied;
-use crate::limits::ROUTE_PAUSE;
 use crate::{Requests, Scope};
 
 /// Builds the command that clears a set of slots in one group.
@@ -91,11 +90,8 @@ impl Requests {
             let batch = Batch::new(&[command(slots.clone())]);
             let kind = match self.writer.write_group(group, batch, deadline).await?.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
-                // A transaction has locked one of the keys and will resolve soon.
-                Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
-                    sleep(ROUTE_PAUSE).await;
-                    continue;
-                }
+                // A prepare was ahead in the log. The leader now knows its locks, and queues the next attempt.
+                Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => continue,
                 Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,
                 _ => return Ok((group, Some(slots))),
