@@ -11,6 +11,7 @@ use quorate_node::storage::Addresses;
 use quorate_state::map::{Position, SlotSpan};
 use serde::{Deserialize, Serialize};
 
+use crate::backup::GroupCut;
 use crate::backup_repository::SavedSlots;
 
 /// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
@@ -42,20 +43,19 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         chunk: FrequencyChunk,
     },
-    PauseTxns {
+    /// Pauses a group's log at its leader for at most `ms`, and returns a `PausedGroup`.
+    PauseLog {
+        group: GroupId,
+        id: u64,
         ms: u64,
     },
-    /// Takes a backup checkpoint at a group's leader, and returns its description.
+    /// Takes a backup checkpoint at a group's leader, and ends the pause with this id. Returns the checkpoint's
+    /// description, or `None` if the group is no longer at `cut`. The only group of a cluster needs no cut.
     Checkpoint {
         group: GroupId,
         id: u64,
+        cut: Option<GroupCut>,
         base_versions: Vec<SavedSlots>,
-    },
-    /// Returns whether a group has no undecided cross-group transaction and has committed none since
-    /// `version`.
-    SettledSince {
-        group: GroupId,
-        version: u64,
     },
     /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
     TestBackupLocation {

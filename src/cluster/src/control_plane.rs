@@ -28,7 +28,7 @@ use crate::health::metrics_history::MetricsHistory;
 use crate::health::resource_monitor::NodeMonitor;
 use crate::health::status::Status;
 use crate::leader_discovery::LeaderDiscovery;
-use crate::limits::{SLOW_LOG_SHARED_MAX, TXNS_PAUSE_MAX};
+use crate::limits::SLOW_LOG_SHARED_MAX;
 use crate::load_stats::GroupLoads;
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
@@ -202,15 +202,11 @@ impl ControlPlane {
             AdminRequest::Frequencies { group, chunk } => {
                 json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
             }
-            AdminRequest::PauseTxns { ms } => {
-                self.requests.coordinator.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
-                json_response(&())
+            AdminRequest::PauseLog { group, id, ms } => {
+                json_response(&self.backups.pause_local(group, id, Duration::from_millis(ms)).await?)
             }
-            AdminRequest::Checkpoint { group, id, base_versions } => {
-                json_response(&self.backups.checkpoint_local(group, id, base_versions).await?)
-            }
-            AdminRequest::SettledSince { group, version } => {
-                json_response(&self.backups.is_settled_since(group, version).await?)
+            AdminRequest::Checkpoint { group, id, cut, base_versions } => {
+                json_response(&self.backups.checkpoint_local(group, id, cut, base_versions).await?)
             }
             AdminRequest::TestBackupLocation { location, file } => {
                 json_response(&self.backups.test_location_local(&location, &file).await)

@@ -295,12 +295,12 @@ pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 /// Under write load, a backup pauses for this multiple of the time that it worked.
 pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
 
-/// How long new cross-group transactions are paused so that a backup can take a consistent checkpoint. It
-/// doubles with each failed attempt.
-pub const TXNS_PAUSE_MIN: Duration = Duration::from_millis(25);
+/// The time after which a group resumes its writes if a backup has paused them and does not take its checkpoint.
+/// It doubles with each failed attempt, because the links may be slow.
+pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// Maximum pause of cross-group transactions for a backup checkpoint.
-pub const TXNS_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The limit of that time. It is well below the request timeout, so that the paused writes still succeed.
+pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The default of `client-memory-max` is large enough for this many values of the maximum size, unless they take
 /// more than `memory-max` divided by this number.

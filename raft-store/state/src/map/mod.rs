@@ -26,6 +26,7 @@ mod active_expiry;
 mod apply;
 mod bulk_load;
 mod byte_range;
+mod checkpoint;
 mod deferred_read;
 mod eviction;
 mod expiry_index;

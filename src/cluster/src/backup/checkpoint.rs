@@ -20,6 +20,7 @@ use crate::backup_repository::SavedSlots;
 pub(crate) struct CheckpointInfo {
     pub(crate) node: quorate_base::NodeId,
     pub(crate) slots: Vec<SlotSpan>,
+    /// Every entry that becomes visible after the checkpoint has a higher version than this.
     pub(crate) version: u64,
     pub(crate) keys: u64,
 }

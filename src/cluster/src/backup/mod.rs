@@ -1,13 +1,13 @@
 //! Streams a consistent, point-in-time backup of the whole cluster.
 //!
-//! 1. **Checkpoint.** Each group's leader keeps a frozen view of its map, which is cheap because maps are
-//!    copy-on-write. New cross-group transactions are paused meanwhile.
-//! 2. **Validate.** If a cross-group transaction committed or slots migrated after a group's checkpoint, the
-//!    checkpoints may contain only part of that change, so they are discarded and retaken. This check alone
-//!    guarantees consistency; the pause only makes it likely to pass.
+//! 1. **Pause.** Each group's leader pauses its log, and reports its index and its unfinished transactions.
+//! 2. **Checkpoint.** Each leader keeps a frozen view of its map, which is cheap because maps are copy-on-write,
+//!    and resumes. If no log has grown, all groups had these states at one moment between the two steps.
+//!    Otherwise both steps are repeated. This check alone guarantees consistency; the pause lets it pass.
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
 mod checkpoint;
+mod cut;
 mod location_test;
 mod schedule;
 
@@ -19,10 +19,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use checkpoint::{PageRequest, page};
+use cut::PausedGroup;
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, mutant, task};
+use quorate_base::{GroupId, blocking, mutant, task};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof, ReadIndexError, wire};
 use quorate_node::Node;
@@ -38,18 +39,19 @@ use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
 use quorate_state::map::Position;
 use quorate_util::clock::wall_ms;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::backup_repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
 use crate::limits::{
-    BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, CHECKPOINT_KEEP_ALIVE_INTERVAL, TXNS_PAUSE_MAX,
-    TXNS_PAUSE_MIN,
+    BACKUP_PAGES_AHEAD, BACKUP_PAUSE_MAX, BACKUP_PAUSE_MIN, BACKUP_THROTTLE_FACTOR,
+    CHECKPOINT_KEEP_ALIVE_INTERVAL,
 };
 use crate::operations::Operations;
 
 pub(crate) use checkpoint::CheckpointInfo;
+pub(crate) use cut::GroupCut;
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
 /// load.
@@ -172,55 +174,74 @@ impl Backups {
         Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
     }
 
-    /// Checkpoints all groups, retrying until no cross-group transaction is only partly included.
+    /// Checkpoints all groups, retrying until the checkpoints show one moment.
     async fn checkpoint(
         self: &Arc<Self>,
         base_versions: &[SavedSlots],
         deadline: Instant,
     ) -> Result<ClusterCheckpoint> {
-        let mut pause = TXNS_PAUSE_MIN;
+        let mut pause = BACKUP_PAUSE_MIN;
         loop {
-            self.pause_txns(pause).await;
-            let checkpoint = self.try_checkpoint(base_versions, deadline).await?;
-            if checkpoint.is_consistent().await? {
+            let started = Instant::now();
+            let attempt = self.try_checkpoint(base_versions, pause, deadline).await;
+            if let Some(checkpoint) = attempt.map_err(Error::without_outcome)? {
                 return Ok(checkpoint);
             }
-            if Instant::now() + ROUTE_PAUSE >= deadline {
-                let detail =
-                    "backup timed out waiting for cross-group transactions or slot migrations; retry";
+            // Writes run for at least as long as they were paused.
+            let backoff = started.elapsed().clamp(ROUTE_PAUSE, pause);
+            if Instant::now() + backoff >= deadline {
+                let detail = "backup timed out waiting for slow leaders, elections or slot migrations; retry";
                 return Err(Error::of_read(ErrorKind::Timeout, detail));
             }
-            pause = (pause * 2).min(TXNS_PAUSE_MAX);
-            sleep(ROUTE_PAUSE).await;
+            pause = (pause * 2).min(BACKUP_PAUSE_MAX);
+            sleep(backoff).await;
         }
     }
 
-    /// Pauses new cross-group transactions on all nodes. Best effort: a node that misses the request keeps
-    /// running them.
-    async fn pause_txns(&self, pause: Duration) {
-        let request = AdminRequest::PauseTxns { ms: pause.as_millis() as u64 };
-        let nodes = self.metadata.get().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
-        self.admin.call_nodes::<()>(nodes, &request, pause).await;
-    }
-
+    /// Returns `None` if a group has changed between the two steps, or slots were migrating.
     async fn try_checkpoint(
         self: &Arc<Self>,
         base_versions: &[SavedSlots],
+        pause: Duration,
         deadline: Instant,
-    ) -> Result<ClusterCheckpoint> {
-        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
-        let requests = metadata.groups.keys().map(async |&group| {
-            let id = FrozenViews::new_id();
-            let request = AdminRequest::Checkpoint { group, id, base_versions: base_versions.to_vec() };
-            let info: CheckpointInfo = self.admin.call_leader(group, &request, deadline).await?;
+    ) -> Result<Option<ClusterCheckpoint>> {
+        let metadata = self.requests.router.require_metadata()?;
+        let ids: BTreeMap<GroupId, u64> =
+            metadata.groups.keys().map(|&group| (group, FrozenViews::new_id())).collect();
+        let mut paused = BTreeMap::new();
+        if ids.len() > 1 && !mutant!(StaggeredCheckpoints) {
+            let requests = ids.iter().map(async |(&group, &id)| {
+                let request = AdminRequest::PauseLog { group, id, ms: pause.as_millis() as u64 };
+                let state: PausedGroup = self.admin.call_leader(group, &request, deadline).await?;
+                Ok::<_, Error>((group, state))
+            });
+            paused.extend(try_join_all(requests).await?);
+        }
+        let requests = ids.iter().map(async |(&group, &id)| {
+            let cut = paused.contains_key(&group).then(|| GroupCut::of(group, &paused));
+            let request = AdminRequest::Checkpoint { group, id, cut, base_versions: base_versions.to_vec() };
+            let info: Option<CheckpointInfo> = self.admin.call_leader(group, &request, deadline).await?;
+            let Some(info) = info else { return Ok(None) };
             let mut view = self.requests.views.view_reader(info.node, id);
             view.is_bulk = true;
-            Ok::<_, Error>(((group, info), (group, view)))
+            Ok::<_, Error>(Some(((group, info), (group, view))))
         });
         // All requests finish, so that every checkpoint is released if one fails.
-        let taken: Result<Vec<_>> = join_all(requests).await.into_iter().collect();
-        let (groups, views) = taken.map_err(Error::without_outcome)?.into_iter().unzip();
-        Ok(ClusterCheckpoint { backups: self.clone(), groups, views })
+        let taken: Result<Option<Vec<_>>> = join_all(requests).await.into_iter().collect();
+        let Some(taken) = taken? else { return Ok(None) };
+        let (groups, views) = taken.into_iter().unzip();
+        let checkpoint = ClusterCheckpoint { backups: self.clone(), groups, views };
+        Ok(checkpoint.has_each_slot_once().then_some(checkpoint))
+    }
+
+    /// Pauses the log of a group that this node leads.
+    pub(crate) async fn pause_local(&self, group: GroupId, id: u64, pause: Duration) -> Result<PausedGroup> {
+        let replica = self.storage.replica(group)?;
+        let paused = timeout(BACKUP_PAUSE_MAX, replica.pause_log(id, pause.min(BACKUP_PAUSE_MAX))).await;
+        let stalled = |_| Err(ReadIndexError::NoQuorum("its pending writes did not commit in time".into()));
+        let index = paused.unwrap_or_else(stalled).map_err(|error| not_leader_error(group, error))?;
+        let map = replica.map().read();
+        Ok(PausedGroup::of(index, &map))
     }
 
     /// Returns this node's replica of a group, once a quorum has confirmed that it leads.
@@ -232,15 +253,34 @@ impl Backups {
         Ok(replica)
     }
 
-    /// Checkpoints a group that this node leads.
+    /// Checkpoints a group that this node leads, and resumes its log. Returns `None` if it is no longer at `cut`.
     pub(crate) async fn checkpoint_local(
         &self,
         group: GroupId,
         id: u64,
+        cut: Option<GroupCut>,
         base_versions: Vec<SavedSlots>,
-    ) -> Result<CheckpointInfo> {
-        let replica = self.confirmed_leader(group).await?;
-        let map = replica.map().read().frozen_view();
+    ) -> Result<Option<CheckpointInfo>> {
+        let replica = self.storage.replica(group)?;
+        let (map, cut) = if let Some(cut) = cut {
+            // A node without a replica may have had to guess the leader.
+            if !replica.leads() {
+                return Err(not_leader_error(group, ReadIndexError::NotLeader(replica.status().leader())));
+            }
+            let map = timeout(BACKUP_PAUSE_MAX, replica.view_if_still_at(cut.index)).await;
+            replica.resume_log(id);
+            match map {
+                Ok(Some(map)) if map.version() == cut.version => (map, cut),
+                _ => return Ok(None),
+            }
+        } else {
+            let leader = self.confirmed_leader(group).await?;
+            let map = leader.map().read().frozen_view();
+            mutant!(StaggeredCheckpoints => if map.txns().has_prepared_txns() { return Ok(None) });
+            let cut = GroupCut::of(group, &BTreeMap::from([(group, PausedGroup::of(0, &map))]));
+            (map, cut)
+        };
+        let (map, version) = blocking::compute(move || map.into_checkpoint(|id| cut.has_committed(id))).await;
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
         // backed up.
@@ -250,23 +290,13 @@ impl Backups {
         let view = CheckpointInfo {
             node: self.storage.id,
             slots: map.owned().1.spans(),
-            version: map.version(),
+            version,
             keys: map.stats().keys,
         };
         self.storage
             .views
             .insert(id, checkpoint::view(group, map, replica.quotas().hot_keys(), base_versions))?;
-        Ok(view)
-    }
-
-    /// Returns whether a group that this node leads has no undecided cross-group transaction, and has
-    /// committed none since `version`.
-    pub(crate) async fn is_settled_since(&self, group: GroupId, version: u64) -> Result<bool> {
-        let replica = self.confirmed_leader(group).await?;
-        let map = replica.map().read();
-        // A prepared transaction may have committed already.
-        let has_prepared = map.txns().has_prepared_txns() && !mutant!(BackupIgnoresPrepared);
-        Ok(!has_prepared && map.txns().last_commit().0 <= version)
+        Ok(Some(view))
     }
 
     async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {
@@ -310,23 +340,16 @@ impl ClusterCheckpoint {
         spans
     }
 
-    /// Returns whether every slot has exactly one owner and no cross-group transaction is only partly
-    /// included.
-    async fn is_consistent(&self) -> Result<bool> {
+    /// Returns whether every slot has exactly one owner. A migrating slot briefly has none.
+    fn has_each_slot_once(&self) -> bool {
         let mut next = 0;
         for (first, last, _) in self.spans() {
             if first != next {
-                return Ok(false);
+                return false;
             }
             next = last + 1;
         }
-        let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
-        let requests = self.groups.iter().map(async |(&group, checkpoint)| {
-            let request = AdminRequest::SettledSince { group, version: checkpoint.version };
-            self.backups.admin.call_leader::<bool>(group, &request, deadline).await
-        });
-        let settled = try_join_all(requests).await.map_err(Error::without_outcome)?;
-        Ok(next == SLOTS && settled.into_iter().all(|is_settled| is_settled))
+        next == SLOTS
     }
 
     /// Reads an empty range of slots from the checkpoints of the other groups, so that they do not expire while a large

@@ -7,6 +7,7 @@
 
 mod async_ack;
 mod cleanup;
+mod pause;
 pub(crate) mod throttle;
 
 use std::borrow::Borrow;
@@ -21,6 +22,7 @@ use cleanup::{Cleanup, finished_by};
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
+use pause::{GatePass, PauseGate};
 use quorate_base::codec::DecodeError;
 use quorate_base::{NodeId, task};
 use quorate_common::metrics::{Histogram, histogram};
@@ -212,6 +214,7 @@ pub(crate) struct Batcher {
     pub(crate) async_writes: Arc<AsyncWrites>,
     pub(crate) cleanup: Arc<Cleanup>,
     pub(crate) throttle: Arc<WriteThrottle>,
+    gate: Arc<PauseGate>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -238,7 +241,9 @@ impl Batcher {
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
         let throttle = Arc::new(WriteThrottle::default());
         let cleanup = Arc::new(Cleanup::default());
+        let gate = Arc::new(PauseGate::default());
         let worker = BatchWorker {
+            gate: gate.clone(),
             cleanup: cleanup.clone(),
             received: VecDeque::new(),
             throttle: throttle.clone(),
@@ -252,7 +257,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
-        Self { async_writes, cleanup, throttle, queue, queued }
+        Self { async_writes, cleanup, throttle, gate, queue, queued }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -329,6 +334,7 @@ struct BatchWorker {
     cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
+    gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
     snapshot_throttle: Arc<SnapshotThrottle>,
     #[cfg(feature = "mutants")]
@@ -360,11 +366,12 @@ impl BatchWorker {
             }
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.throttle.admit().await;
+            let pass = self.gate.enter().await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {
                     self.evict_before_write(leader).await;
-                    self.propose(leader, first, permit).await;
+                    self.propose(leader, first, permit, pass).await;
                 }
                 Err(NotLeader(hint)) => self.reject_queued(first, &ProposeError::NotLeader(hint)),
             }
@@ -443,7 +450,13 @@ impl BatchWorker {
         }
     }
 
-    async fn propose(&mut self, leader: LeaderId, first: Proposal, permit: OwnedSemaphorePermit) {
+    async fn propose(
+        &mut self,
+        leader: LeaderId,
+        first: Proposal,
+        permit: OwnedSemaphorePermit,
+        pass: GatePass,
+    ) {
         let proposals = self.take_for_entry(first);
         // Clean-up that has found no carrier must not cost the next write a round trip.
         let permit = proposals.iter().any(|proposal| !proposal.batch.is_cleanup()).then_some(permit);
@@ -457,6 +470,7 @@ impl BatchWorker {
             let outcome = outcome.await;
             snapshot_throttle.record_latency(started.elapsed());
             drop(permit);
+            drop(pass);
             send_results(outcome, waiters);
         });
     }

@@ -21,11 +21,9 @@ pub(crate) mod staged_writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use delegation::Delegation;
-use parking_lot::Mutex;
 use pipeline::SegmentQueues;
 use prepares::{Locking, Prepares};
 use quorate_base::key::Key;
@@ -116,21 +114,12 @@ pub struct Coordinator {
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
     segments: SegmentQueues,
-    /// New cross-group transactions wait until this time.
-    txns_pause: Mutex<Option<Instant>>,
 }
 
 impl Coordinator {
     pub(crate) fn new(reader: Arc<Reader>, writer: Arc<Writer>, resolver: Arc<Resolver>) -> Self {
         let router = writer.router.clone();
-        Self {
-            router,
-            reader,
-            writer,
-            resolver,
-            segments: SegmentQueues::default(),
-            txns_pause: Mutex::default(),
-        }
+        Self { router, reader, writer, resolver, segments: SegmentQueues::default() }
     }
 
     /// Executes a transaction, in a single log entry if all its keys are in one group.
@@ -231,11 +220,6 @@ impl Coordinator {
             (share.is_measured, share.unlocks) = (txn.is_measured, txn.unlocks);
         }
         Ok(shares)
-    }
-
-    /// Pauses new cross-group transactions, so that a backup can checkpoint groups consistently.
-    pub fn pause_txns(&self, pause: Duration) {
-        *self.txns_pause.lock() = Some(Instant::now() + pause);
     }
 
     /// Returns a recent lower bound on a group's time, in ms.

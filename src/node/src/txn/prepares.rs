@@ -9,7 +9,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, LatchId};
 use quorate_state::command::{Command, Prepare, Rejection, Replies, Reply, TxnId};
 use quorate_util::outcome::Outcome;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::heartbeat::HeartbeatSender;
 use super::resolver::DecidedTxn;
@@ -51,10 +51,6 @@ impl<'a> Prepares<'a> {
         locking: Locking,
         deadline: Instant,
     ) -> Result<Self> {
-        let pause = *coordinator.txns_pause.lock();
-        if let Some(until) = pause.filter(|&until| until > Instant::now()) {
-            sleep_until(until).await;
-        }
         let mut start_times = BTreeMap::new();
         for group in participants {
             start_times.insert(group, coordinator.time_of(group, deadline).await?);

@@ -1,0 +1,80 @@
+//! The consistent cut of a backup: an index in each group's log, and the transactions that had committed there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_base::{GroupId, mutant};
+use quorate_state::command::TxnId;
+use quorate_state::map::{OverdueTxn, TtlMap};
+use serde::{Deserialize, Serialize};
+
+/// A [`TxnId`] in two halves, because the JSON of admin requests has no 128-bit numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct JsonTxnId(u64, u64);
+
+impl From<TxnId> for JsonTxnId {
+    fn from(TxnId(id): TxnId) -> Self {
+        Self((id >> u64::BITS) as u64, id as u64)
+    }
+}
+
+/// The state in which a group's log was paused.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PausedGroup {
+    index: u64,
+    version: u64,
+    /// The prepared transactions in ascending order, each with its participants.
+    prepared: Vec<(JsonTxnId, Vec<GroupId>)>,
+    commit_records: BTreeSet<JsonTxnId>,
+}
+
+/// One group's part of the cut.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GroupCut {
+    pub(super) index: u64,
+    /// After a majority has lost power, an index may be used again, but a version is not.
+    pub(super) version: u64,
+    /// Those of the group's prepared transactions that have committed.
+    committed: BTreeSet<JsonTxnId>,
+}
+
+impl PausedGroup {
+    pub(super) fn of(index: u64, map: &TtlMap) -> Self {
+        let mut paused = Self { index, version: map.version(), ..Self::default() };
+        for txn in map.unfinished_txns() {
+            match txn {
+                OverdueTxn::Prepared(id, participants) => paused.prepared.push((id.into(), participants)),
+                OverdueTxn::Committed(id, _) => {
+                    paused.commit_records.insert(id.into());
+                }
+                OverdueTxn::AbandonedCopy(_) => {}
+            }
+        }
+        paused.prepared.sort_unstable();
+        paused
+    }
+
+    /// A participant that has finished keeps its commit record for as long as another one has not.
+    fn has_prepared(&self, id: JsonTxnId) -> bool {
+        self.commit_records.contains(&id) || self.prepared.binary_search_by_key(&id, |(id, _)| *id).is_ok()
+    }
+}
+
+impl GroupCut {
+    /// Returns the part of `group`, which is one of `all`. A transaction has committed exactly if all its
+    /// participants have prepared. One without participants is only a lock.
+    pub(super) fn of(group: GroupId, all: &BTreeMap<GroupId, PausedGroup>) -> Self {
+        let own = &all[&group];
+        let mut committed = BTreeSet::new();
+        for (id, participants) in &own.prepared {
+            let has_prepared = |other| all.get(other).is_some_and(|paused| paused.has_prepared(*id));
+            if !participants.is_empty() && participants.iter().all(has_prepared) {
+                committed.insert(*id);
+            }
+        }
+        Self { index: own.index, version: own.version, committed }
+    }
+
+    pub(super) fn has_committed(&self, id: TxnId) -> bool {
+        self.committed.contains(&JsonTxnId::from(id)) && !mutant!(BackupIgnoresPrepared)
+    }
+}
