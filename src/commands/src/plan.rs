@@ -52,8 +52,8 @@ pub enum Plan {
     },
     /// Applies store commands, in order.
     Write {
-        /// One or more independent commands, possibly for several groups. Changes that must be atomic form a
-        /// single command, such as a `Txn`.
+        /// One or more commands, possibly for several groups. They are applied in parts if they are too many for
+        /// a transaction. Changes that must always be atomic form a single command, such as a `Txn`.
         commands: Few<Command>,
         /// Builds the command's reply from the results of the writes.
         builder: WriteReplyBuilder,

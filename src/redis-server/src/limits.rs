@@ -16,6 +16,13 @@ pub const RESP_BATCH_TXNS_MAX: usize = 16;
 pub const RESP_RUN_CROSS_SLOT_MAX: usize = 256;
 /// Maximum number of commands of a `MULTI`, and of arguments of a read or a `DEL`, that share a batch with writes.
 pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
+/// Maximum number of keys that a `DEL` removes atomically. A transaction delays the other writes of its groups, so a
+/// larger `DEL` is executed in parts.
+pub const ATOMIC_DELETE_KEYS_MAX: usize = 100_000;
+/// Maximum total length of those keys. It leaves room for their encoding in one proposal.
+pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING / 2;
+/// The number of conflicts after which a pop from several keys is executed like a script, which can latch them.
+pub const POP_CONFLICTS_MAX: usize = 2;
 /// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 /// A read of a larger value does not share a batch with writes, because every replica would store its reply.

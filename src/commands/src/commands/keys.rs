@@ -18,7 +18,7 @@ use crate::protocol::Value;
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "del", -2, WRITE, KeyPositions::ALL)
         .docs("1.0.0", "O(N) for N keys", "Delete keys.")
-        .differs("Not atomic across groups: each group deletes its keys separately.")
+        .differs("Atomic up to 100,000 keys and 32 MiB of key names. More are deleted in parts.")
         .planned_by(del),
     Spec::new("generic", "unlink", -2, WRITE_FAST, KeyPositions::ALL)
         .docs("4.0.0", "O(N) for N keys", "Delete keys.")

@@ -5,6 +5,7 @@
 //! order (`docs/decisions/mixed-pipelines.md`). A command's plan decides whether it writes, because some commands can
 //! do either.
 
+mod pop;
 mod prepare;
 mod read_through;
 mod run;
@@ -398,7 +399,7 @@ impl Executor<'_> {
             || run.writes.iter().any(Command::may_return_data);
         let order = if is_ordered { Order::Pipeline } else { Order::PerGroup };
         let written = if run.steps.len() == 1 && run.writes.len() > 1 {
-            // A command such as `DEL a b` cannot resume halfway.
+            // This `DEL` is too large for a transaction, and cannot resume halfway.
             Completed { results: self.node.write_many(&run.writes, self.deadline).await, stop: None }
         } else {
             self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await
@@ -407,8 +408,9 @@ impl Executor<'_> {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
             self.session.written_groups.insert(ok.group);
         }
-        // The result of a write to several groups names only one of them.
-        if run.spans_slots() {
+        // Writes to several groups may share a transaction, whose results name only one of them. A write that has
+        // failed may have been applied.
+        if run.spans_slots() || written.results.iter().any(Result::is_err) {
             self.session.written_groups = GroupFilter::ALL;
         }
         if let Some(tracking) = &mut self.session.tracking {

@@ -10,13 +10,16 @@ use quorate_commands::plan::{Context, Plan, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
+use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 
 use super::Executor;
 use super::run::{CommandRun, Step};
 use crate::classify::{Route, classify, is_slow_to_plan};
 use crate::command_table::{CommandEntry, CommandKind};
-use crate::limits::{RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX};
+use crate::limits::{
+    ATOMIC_DELETE_BYTES_MAX, ATOMIC_DELETE_KEYS_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX,
+};
 use crate::reply::{unknown_command, unknown_subcommand};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
@@ -282,8 +285,12 @@ impl Executor<'_> {
                 } else if run.may_mix && commands.len() <= RESP_RUN_TXN_COMMANDS_MAX {
                     run.push_atomic_write(row, commands, builder);
                 } else {
-                    // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
-                    if run.steps.is_empty() {
+                    if !run.steps.is_empty() {
+                        return Ok(Next::End);
+                    }
+                    if fits_one_transaction(&commands) {
+                        run.push_atomic_write(row, commands, builder);
+                    } else {
                         run.needs_replies = true;
                         run.push_write(row, Step::Write(commands.len(), builder), commands);
                     }
@@ -294,6 +301,12 @@ impl Executor<'_> {
         }
         Ok(Next::Continue)
     }
+}
+
+/// Returns whether the store commands of a `DEL` are few and small enough to be applied atomically.
+fn fits_one_transaction(deletes: &[Command]) -> bool {
+    let bytes: usize = deletes.iter().filter_map(Command::key).map(|key| key.user_key().len()).sum();
+    deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
 }
 
 /// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be searched.

@@ -2,7 +2,7 @@
 //!
 //! A run without writes is a list of reads. From its first write on, it is a list of store commands, in which a read is
 //! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
-//! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
+//! stops within a Redis command. The exception is a `DEL` that is too large for a transaction, which is a run of its own.
 
 use std::mem::take;
 
@@ -81,9 +81,10 @@ impl CommandRun {
         }
     }
 
-    /// Returns whether a store command of the run has keys in several slots.
+    /// Returns whether the store commands of the run have keys in several slots.
     pub(super) fn spans_slots(&self) -> bool {
-        self.cross_slot > 0
+        let slot_of = |write: &Command| write.key().map(Key::slot);
+        self.cross_slot > 0 || self.writes.windows(2).any(|pair| slot_of(&pair[0]) != slot_of(&pair[1]))
     }
 
     pub(super) fn is_full(&self) -> bool {

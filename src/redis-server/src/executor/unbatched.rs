@@ -10,7 +10,7 @@ use quorate_commands::commands::collections::{
 };
 use quorate_commands::commands::spec::{DataCommand, Property};
 use quorate_commands::errors;
-use quorate_commands::plan::{Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::plan::{Plan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
@@ -106,7 +106,11 @@ impl Executor<'_> {
                     Some(_) => attempted_at + BLOCKED_READ_TIMEOUT,
                     None => self.deadline,
                 };
-                self.pop(takes, nothing, read_deadline).await
+                match self.pop(takes, nothing, read_deadline).await {
+                    Ok(Some(reply)) => reply,
+                    Ok(None) => self.execute_on_overlay(command, &frame).await,
+                    Err(error) => errors::to_reply(&error),
+                }
             }
             Plan::Read { reads, builder } => return Some(self.read_consistent(reads, builder).await),
             Plan::Write { commands, builder } => {
@@ -196,26 +200,6 @@ impl Executor<'_> {
             }
         }
         Ok(frame)
-    }
-
-    /// Pops from the first non-empty key. Reads the keys first, so a missing key costs no log entry.
-    async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value, read_deadline: Instant) -> Value {
-        let keys = pops.iter().filter_map(|pop| pop.command.key());
-        let reads = keys.map(|key| self.read(key.clone(), ValuePart::Metadata)).collect();
-        let found = self.node.read_many(reads, read_deadline).await;
-        for (PopPlan { command, builder }, found) in pops.into_iter().zip(found) {
-            match found {
-                Ok(found) if found.entry.is_none() => continue,
-                Ok(_) => {}
-                Err(error) => return errors::to_reply(&error),
-            }
-            let written = self.node.write(command, self.deadline).await;
-            let reply = write_reply(&self.context, [written].into_iter(), builder);
-            if !reply.is_null() {
-                return reply;
-            }
-        }
-        empty_reply
     }
 }
 
