@@ -33,7 +33,7 @@ fn contains(received: &Received, part: &[u8]) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_write_joins_the_client_trace_on_both_nodes() {
     let ((to_first, of_first), (to_second, of_second)) = (collector().await, collector().await);
-    let mut leader = Process::start_with(&[&to_first]);
+    let mut leader = Process::start_with(&[to_first.as_str(), "--rebalance=no"]);
     leader.ready().await;
     let mut other = leader.join(2, &[&to_second]).await;
     let client = other.ready().await;

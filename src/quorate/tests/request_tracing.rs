@@ -73,15 +73,16 @@ async fn request_id_is_logged_on_every_node_involved() {
 /// With a valid lease the leader does not contact the other voter. This is the shortest read path.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_read_without_a_quorum_round_is_traced() {
-    let leader = Process::start_with(&[TRACED]);
+    let leader = Process::start_with(&[TRACED, "--rebalance=no"]);
     let client = leader.ready().await;
     let _other = leader.join(2, &[]).await;
     client.post("/v1/cluster/groups/1/voters?wait=30s", r#"{"node":2}"#).await.json(200);
-    client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201);
+    // The key `b` is in group 1.
+    client.put("/v1/kv/default/b", r#"{"value":1}"#).await.json(201);
     let (number, alone) = (Cell::new(0), [("route".to_owned(), vec!["request".to_owned()])]);
     eventually("a read finds a valid lease", async || {
         number.set(number.get() + 1);
-        let (id, path) = (format!("l-{}", number.get()), "/v1/kv/default/a?consistency=lease");
+        let (id, path) = (format!("l-{}", number.get()), "/v1/kv/default/b?consistency=lease");
         client.send("GET", path, &[("x-request-id", &id)], "").await.json(200);
         let events = eventually("the read's route is logged", async || {
             let events = logged(&leader, &id);

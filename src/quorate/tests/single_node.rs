@@ -4,7 +4,7 @@ use crate::support::Process;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_cluster_flags_serves_alone_and_can_grow() {
-    let first = Process::start();
+    let first = Process::run(&[]);
     assert_eq!(first.wait_for_log("ready to accept requests").await["fields"]["node"], 1);
     let second = first.join(2, &[]).await;
     assert_eq!(second.wait_for_log("ready to accept requests").await["fields"]["node"], 2);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, data_groups};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_status_is_reported() {
@@ -12,16 +12,16 @@ async fn cluster_status_is_reported() {
     assert!(view["cluster_id"].is_string() && view["epoch"].is_u64());
     assert_eq!(view["nodes"][0]["id"], 1);
     assert_eq!(view["nodes"][0]["http"], cluster.servers[0].http.to_string());
-    assert_eq!(view["groups"].as_array().unwrap().len(), 3, "the meta group and two data groups");
+    assert_eq!(view["groups"].as_array().unwrap().len(), 1 + data_groups() as usize, "with the meta group");
     assert_eq!((&view["health"]["nodes_up"], &view["health"]["slots_served"]), (&json!(1), &json!(16_384)));
-    assert!(view["health"]["groups_ok"].as_u64() >= Some(2), "{view}");
+    assert!(view["health"]["groups_ok"].as_u64() >= Some(data_groups().into()), "{view}");
     let slots: u64 = view["slots"].as_array().unwrap().iter().map(range_len).sum();
     assert_eq!(slots, 16_384);
 
     assert_eq!(client.get("/v1/cluster/nodes").await.json(200)["nodes"][0]["id"], 1);
     assert_eq!(client.get("/v1/cluster/nodes/1").await.json(200)["state"], "active");
     let groups = client.get("/v1/cluster/groups").await.json(200);
-    assert_eq!(groups["groups"].as_array().unwrap().len(), 3);
+    assert_eq!(groups["groups"].as_array().unwrap().len(), 1 + data_groups() as usize);
     let group = client.get("/v1/cluster/groups/1?local=true&digest=true").await.json(200);
     assert_eq!((&group["id"], &group["leader"], &group["voters"]), (&json!(1), &json!(1), &json!([1])));
     assert!(group["digest"].is_string() && group["time_ms"].is_u64() && group["log_last"].is_u64());

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Cluster, eventually};
+use crate::support::{Client, Cluster, data_groups, eventually};
 
 const NAMESPACES: &str = "/v1/namespaces";
 
@@ -122,7 +122,7 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
     let (keys, bytes) = (found["keys"].as_u64().unwrap(), found["bytes"].as_u64().unwrap());
     assert!((500..900).contains(&keys) && bytes < 8 << 20, "{found}");
     assert_eq!(client.get("/v1/kv/default/1499").await.status, 200, "what was just written is there");
-    for group in 1..=3 {
+    for group in 1..=data_groups() {
         eventually("the replicas are equal", async || {
             let path = format!("/v1/cluster/groups/{group}?local=true&digest=true");
             let mut states = Vec::new();

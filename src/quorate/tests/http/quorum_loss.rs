@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::{Cluster, HttpResponse, Server, default_request_timeout, eventually};
+use crate::support::{Cluster, HttpResponse, Server, data_groups, default_request_timeout, eventually};
 
 /// Starts three nodes, writes a key, and kills all but the first node, which is a follower in every data
 /// group.
@@ -16,7 +16,7 @@ async fn without_quorum() -> (Cluster, &'static str) {
         (reply.status == 200).then_some(())
     })
     .await;
-    for group in 1..=3 {
+    for group in 1..=data_groups() {
         let leader = format!("/v1/cluster/groups/{group}/leader");
         cluster.client(0).send("PUT", &leader, &[], r#"{"node":3}"#).await.json(200);
     }

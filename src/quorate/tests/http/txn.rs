@@ -162,7 +162,7 @@ async fn fence_guards_both_branches() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_fenced_transaction_commits_after_the_release_of_its_lock() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_groups(3, 3).await;
     let client = cluster.client(0);
     // These keys are in different groups.
     let increments = ["a", "b", "c"].map(|key| json!({"op": "incr", "key": key, "init": 0}));

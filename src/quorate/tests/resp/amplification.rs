@@ -128,7 +128,8 @@ async fn no_data_command_exceeds_the_budget_alone_or_in_a_transaction() {
             "add the worst call of {name}"
         );
     }
-    let server = Process::start();
+    // Each group has a budget of its own for its share of a transaction.
+    let server = Process::run(&["--groups=1"]);
     server.ready().await;
     let mut redis = Redis::connect(server.resp).await;
     let (mut new_keys, mut failures) = (0, Vec::new());

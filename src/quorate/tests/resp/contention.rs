@@ -152,5 +152,5 @@ async fn commands_keep_pace_with_writers_in_one_group() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "load: keeps every core busy"]
 async fn commands_keep_pace_with_writers_in_three_groups() {
-    assert_progress(Cluster::of(3).await, true).await;
+    assert_progress(Cluster::with_groups(3, 3).await, true).await;
 }

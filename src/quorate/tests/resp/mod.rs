@@ -36,6 +36,7 @@ mod script_limits;
 mod scripts;
 mod sentinel;
 mod set_operations;
+mod several_groups;
 mod startup_and_shutdown;
 mod streams_and_blocking;
 mod tracking;

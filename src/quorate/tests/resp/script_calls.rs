@@ -132,7 +132,7 @@ async fn scripts_have_only_the_permissions_of_their_caller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_set_by_scripts_survive_eviction() {
-    let cluster = Cluster::single().await;
+    let cluster = Cluster::with_groups(1, 3).await;
     let server = &cluster.servers[0];
     let mut redis = Redis::connect(server.resp).await;
     let group_of = |name: &str| server.node.group_of(&Key::new(0, name.as_bytes()).unwrap()).unwrap();

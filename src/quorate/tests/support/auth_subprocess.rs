@@ -9,7 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-use super::settings::SUBPROCESS_GROUPS;
+use super::settings::data_groups;
 use super::{Client, HttpResponse, configure_process, eventually};
 
 /// A running single-node cluster. The process is killed on drop.
@@ -126,7 +126,7 @@ fn spawn(dir: &Path, filter: &str) -> Child {
     let any = "127.0.0.1:0";
     configure_process(&mut Command::new(env!("CARGO_BIN_EXE_quorate")))
         .args(["serve", "--id=1", "--bootstrap-expect=1", "--log-format=json"])
-        .arg(format!("--groups={SUBPROCESS_GROUPS}"))
+        .arg(format!("--groups={}", data_groups()))
         .args(["--resp-cluster=none", "--auth=yes", "--log", filter])
         .args(["--http", any, "--peer", any, "--resp", any])
         .args([Path::new("--root-token-file"), &dir.join("root")])

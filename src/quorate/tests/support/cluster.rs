@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::settings::{LOG_SEGMENT_BYTES, REQUEST_TIMEOUT_MS, SINGLE_NODE_GROUPS};
+use super::settings::{LOG_SEGMENT_BYTES, REQUEST_TIMEOUT_MS, data_groups};
 use super::{Client, eventually};
 
 /// Number of attempts to start a cluster, in case another process takes a reserved port.
@@ -169,16 +169,21 @@ impl Cluster {
 
     /// Starts a single-node cluster with a custom configuration.
     pub(crate) async fn single_with(configure: impl FnOnce(&mut Config)) -> Self {
-        let mut config = Config { bootstrap_expect: 1, groups: SINGLE_NODE_GROUPS, ..fresh_config(1) };
+        let mut config = Config { bootstrap_expect: 1, groups: data_groups(), ..fresh_config(1) };
         configure(&mut config);
         let server = Server::start(config).await.unwrap();
         server.ready().await;
         Self { servers: vec![server] }
     }
 
-    /// A cluster of `nodes` nodes with one data group for each.
+    /// Starts a cluster of `nodes` nodes.
     pub(crate) async fn of(nodes: u64) -> Self {
         Self::of_with(nodes, |_| {}).await
+    }
+
+    /// Starts a cluster for a test that depends on the number of data groups.
+    pub(crate) async fn with_groups(nodes: u64, groups: u32) -> Self {
+        Self::of_with(nodes, |config| config.groups = groups).await
     }
 
     /// Starts a cluster of `nodes` nodes with a custom configuration.
@@ -198,7 +203,7 @@ impl Cluster {
         for (id, peer) in (1..).zip(peers) {
             let (seeds, bootstrap_expect) = (seeds.clone(), seeds.len());
             let mut config =
-                Config { peer, seeds, bootstrap_expect, groups: nodes as u32, ..fresh_config(id) };
+                Config { peer, seeds, bootstrap_expect, groups: data_groups(), ..fresh_config(id) };
             configure(&mut config);
             match Server::start(config).await {
                 Ok(server) => cluster.servers.push(server),

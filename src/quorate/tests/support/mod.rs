@@ -19,7 +19,7 @@ pub(crate) use cluster::{Cluster, Server, fresh_config};
 pub(crate) use http_client::{Client, HttpResponse};
 pub(crate) use process::Process;
 pub(crate) use resp_client::{Redis, request};
-pub(crate) use settings::{GROUP_COUNTS, configure_process, default_request_timeout};
+pub(crate) use settings::{GROUP_COUNTS, configure_process, data_groups, default_request_timeout};
 pub(crate) use three_nodes::{ThreeNodes, own_loopback};
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::settings::SUBPROCESS_GROUPS;
+use super::settings::data_groups;
 use super::{Client, configure_process, eventually};
 
 /// A running node; killed when this is dropped.
@@ -33,7 +33,7 @@ impl Process {
 
     /// Like `start`, with additional flags.
     pub(crate) fn start_with<S: AsRef<str>>(flags: &[S]) -> Self {
-        let groups = format!("--groups={SUBPROCESS_GROUPS}");
+        let groups = format!("--groups={}", data_groups());
         let own = [groups.as_str()].into_iter();
         Self::run(&own.chain(flags.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
     }
@@ -47,7 +47,8 @@ impl Process {
         joined
     }
 
-    fn run(flags: &[&str]) -> Self {
+    /// Starts a node that has only its addresses and these flags.
+    pub(crate) fn run(flags: &[&str]) -> Self {
         let any = "127.0.0.1:0";
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command

@@ -4,16 +4,17 @@ use std::process::Command;
 
 use quorate_common::config::Config;
 
-/// The data groups of a single node in this process. A larger cluster has one for each node.
-pub(super) const SINGLE_NODE_GROUPS: u32 = 2;
-/// The data groups of a single node in a subprocess.
-pub(super) const SUBPROCESS_GROUPS: u32 = 1;
 /// The numbers of groups with which each test of three processes runs.
 pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
 /// A starting node fills two segments with zeros.
 pub(super) const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// Only a failing test reaches this timeout, even with unoptimised nodes on a busy machine.
 pub(super) const REQUEST_TIMEOUT_MS: u64 = 60_000;
+
+/// Returns the number of data groups of a cluster whose test does not choose one: `DATA_GROUPS`, or else three.
+pub(crate) fn data_groups() -> u32 {
+    std::env::var("DATA_GROUPS").map_or(3, |groups| groups.parse().expect("DATA_GROUPS is a number"))
+}
 
 /// Restores the server's request timeout, for a test that waits for it.
 pub(crate) fn default_request_timeout(config: &mut Config) {
