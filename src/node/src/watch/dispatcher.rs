@@ -307,7 +307,8 @@ impl Watches {
                     .cursor
                     .groups()
                     .all(|group| self.requests.router.storage.replicas.get(group).is_some());
-                let wait = if has_all { confirmed_every } else { WATCH_POLL };
+                let until_due = confirmed_every.saturating_sub(confirmed_at.elapsed());
+                let wait = if has_all { until_due } else { until_due.min(WATCH_POLL) };
                 let _ = timeout(wait, self.requests.router.storage.replicas.deps().changes.changed()).await;
             }
             sleep(pause).await;

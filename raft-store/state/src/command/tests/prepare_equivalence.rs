@@ -191,7 +191,7 @@ impl Twins {
         Ok(true)
     }
 
-    /// Checks that readers who need not wait find the same entries, tags, leases and cached absences.
+    /// Checks that readers that need not wait find the same entries, tags, leases and cached absences.
     fn read_all_keys(&mut self) -> TestCaseResult {
         let map = &self.prepared;
         for key in arbitrary::keys() {
