@@ -124,8 +124,8 @@ pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after a write within which a tracking client receives the invalidation or is disconnected.
 pub const TRACKING_WITHIN: Duration = Duration::from_secs(1);
-/// How often a node confirms that its tracking clients have received every invalidation.
-pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(250);
+/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards [`TRACKING_WITHIN`].
+pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(50);
 /// How often a node checks for tracking clients whose invalidations are overdue.
 pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Default maximum number of keys in a node's tracking table (see `CONFIG SET`). Beyond it, keys are
