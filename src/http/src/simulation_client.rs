@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -11,12 +10,13 @@ use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
 use quorate_cluster::ClusterNode;
-use tower::ServiceExt as _;
 
+use crate::metrics::HttpMetrics;
+use crate::middleware::InstrumentedRouter;
 use crate::{AppState, router};
 
 /// An HTTP client that sends every request to one node in the same process.
-pub struct NodeInProcess(Router);
+pub struct NodeInProcess(InstrumentedRouter);
 
 impl fmt::Debug for NodeInProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,15 +27,16 @@ impl fmt::Debug for NodeInProcess {
 impl NodeInProcess {
     /// Creates a client for a started node.
     pub fn new(node: ClusterNode) -> Self {
-        Self(router(AppState { node, metrics: Arc::default() }))
+        let metrics = Arc::<HttpMetrics>::default();
+        let router = router(AppState { node: node.clone(), metrics: metrics.clone() });
+        Self(InstrumentedRouter { router, metrics, node: Some(node), allowed_hosts: None })
     }
 }
 
 impl PeerClient for NodeInProcess {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
-        let response = self.0.clone().oneshot(request.map(Body::from));
         Box::pin(async {
-            let response = response.await.unwrap_or_else(|never| match never {});
+            let response = self.0.handle(request.map(Body::from), None).await;
             Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
         })
     }
