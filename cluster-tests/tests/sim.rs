@@ -143,25 +143,42 @@ fn semi_sync_and_async_lose_no_more_than_documented() {
     }
 }
 
+/// Simulates seeds under a profile that has a short duration of its own.
+fn assert_valid(profile: Profile, seeds: std::ops::Range<u64>) {
+    let (mut output, options) = (Vec::new(), Options { profile, ..Options::default() });
+    let sweep = Sweep { options, ..sweep(seeds, &std::env::temp_dir()) };
+    let summary = sweep.run(&mut output).expect("run the simulator");
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+}
+
+#[test]
+fn redis_workloads_are_valid_and_reproducible() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { profile: Profile::Redis, seconds: Some(1), ..Options::default() };
+    let [first, second] =
+        [1, 1].map(|seed| run_in_subprocess(&binary_path(), seed, &options, dir.path()).unwrap());
+    assert_eq!(first.violation, None);
+    assert_eq!(first.trace_hash, second.trace_hash);
+}
+
+#[test]
+#[ignore = "long: simulates several clusters"]
+fn several_groups_behave_like_one_redis() {
+    assert_valid(Profile::Redis, 2..short_or_full(5, 12));
+}
+
 /// Regression test: after a leader's snapshot store failed, requests waiting for the next leader spun without
 /// yielding.
 #[test]
 fn requests_yield_at_a_failed_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let options = Options { seconds: Some(1), profile: Profile::SemiSync, ..Options::default() };
-    let outcome = run_in_subprocess(&binary_path(), 163, &options, dir.path()).unwrap();
-    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    assert_valid(Profile::FailedLeader, 0..short_or_full(1, 5));
 }
 
 /// Regression test: one of three bootstrap nodes requested votes and lost its disk before it had replicated
 /// the initial membership.
 #[test]
-#[ignore = "long: a slow simulation"]
 fn group_bootstraps_after_its_first_candidate_is_lost() {
-    let dir = tempfile::tempdir().unwrap();
-    let options = Options { seconds: Some(4), profile: Profile::Idle, ..Options::default() };
-    let outcome = run_in_subprocess(&binary_path(), 70_258, &options, dir.path()).unwrap();
-    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    assert_valid(Profile::LostCandidate, 0..short_or_full(1, 5));
 }
 
 #[test]

@@ -22,8 +22,9 @@ use crate::failover::FailoverLog;
 use crate::invariants::{LogId, Replica};
 use crate::machine::Machine;
 use crate::net::{SimNetwork, address};
-use crate::plan::Plan;
+use crate::plan::{CacheLimit, Plan};
 use crate::read_through::OriginWorkload;
+use crate::redis;
 use crate::replication_modes::LossWorkload;
 use crate::request::is_read;
 use crate::seed::Seed;
@@ -58,7 +59,7 @@ pub(crate) struct Cluster {
     pub(crate) loss_workload: LossWorkload,
     requests: Vec<Request>,
     random: StdRng,
-    seed: Seed,
+    pub(crate) seed: Seed,
     /// The last call or return timestamp. Timestamps strictly increase, so they reflect the order of events.
     stamp_ns: u64,
 }
@@ -68,6 +69,7 @@ impl Cluster {
     pub(crate) fn new(seed: Seed, plan: Plan, dir: &Path, trace: Trace) -> Self {
         let network = SimNetwork::new(seed.stream("net"), trace.clone());
         network.heal(plan.link);
+        network.add_distances(plan.nodes, plan.distance_max_ns, &mut seed.stream("distances"));
         let clients = (0..plan.clients).map(|id| Client::new(id, seed, &plan)).collect();
         let mut cluster = Self {
             now_ns: 0,
@@ -113,11 +115,18 @@ impl Cluster {
     fn config(&self, number: u64, dir: &Path, expect: usize) -> Config {
         let [heartbeat, election_min, election_max] = self.plan.timing_ms;
         let ip = [10, 0, 0, number as u8];
+        let defaults = Config::default();
         Config {
             id: number,
             data_dir: dir.join(format!("node-{number}")),
             http: (ip, 7070).into(),
             peer: (ip, 7170).into(),
+            resp: self.plan.redis.map(|_| (ip, 7270).into()),
+            memory_max: if self.plan.redis == Some(CacheLimit::Node) {
+                redis::MEMORY_MAX
+            } else {
+                defaults.memory_max
+            },
             seeds: (1..=self.plan.nodes).map(address).collect(),
             bootstrap_expect: expect,
             groups: self.plan.groups,
@@ -129,7 +138,7 @@ impl Cluster {
             heartbeat,
             election_min,
             election_max,
-            ..Config::default()
+            ..defaults
         }
     }
 

@@ -6,14 +6,14 @@
 //!
 //! **Real**: the node, with its groups, openraft, routing, bootstrap, membership, snapshots and expiry; the
 //! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their formats
-//! and recovery.
+//! and recovery. In the profile `redis`, also the Redis server, from the bytes on a connection.
 //!
 //! **Simulated**: the byte streams below the transport ([`net`]); disks (in memory, with lost and torn
 //! writes, I/O errors and disk full); the log's writer thread (a scheduler step with sampled sync latency);
 //! each machine's three clocks ([`clock`]); all random numbers ([`seed`], [`entropy`]); blocking work (run
 //! inline); processes (one tokio runtime each); and clients. [`plan`] decides what happens.
 //!
-//! **Not covered**: HTTP and the command line (clients call the node's API); sled (replaced by an in-memory
+//! **Not covered**: listeners, TLS and the command line; sled (replaced by an in-memory
 //! map); races between threads; CPU time; the node's identity file (a real file, always durable); and the
 //! kernel.
 //!
@@ -47,6 +47,8 @@ pub mod plan;
 mod process;
 pub mod profiles;
 mod read_through;
+mod redis;
+mod regressions;
 mod replica_probe;
 mod replication_modes;
 mod request;

@@ -27,6 +27,7 @@ use crate::clock::{Clock, SECOND};
 use crate::invariants::{LogId, Replica};
 use crate::net::{NodeNet, SimNetwork};
 use crate::process::Process;
+use crate::redis::Server;
 use crate::request::OperationResult;
 use crate::trace::Trace;
 
@@ -170,6 +171,11 @@ impl Machine {
     /// The node, once the process has started it; also while it is stopped.
     pub(crate) fn node(&self) -> Option<&ClusterNode> {
         self.process()?.node()
+    }
+
+    /// The node's Redis server, if it has one.
+    pub(crate) fn redis(&self) -> Option<&Server> {
+        self.process()?.redis.as_ref()
     }
 
     /// Advances by `true_ns` of true time to `now_ns`. Returns the reason if the process exited.

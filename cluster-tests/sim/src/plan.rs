@@ -129,6 +129,26 @@ const FAULTS: [Fault; 26] = [
     Fault::Replace,
 ];
 
+/// What keeps the cache of the Redis clients full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CacheLimit {
+    /// Nothing: all keys fit.
+    None,
+    /// The quota of their namespace.
+    Namespace,
+    /// The memory limit of the nodes.
+    Node,
+}
+
+/// A sequence of faults that once exposed a bug, and that occurs with every seed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Script {
+    /// A leader's snapshot store fails while requests wait at that node.
+    FailedLeader,
+    /// A group's first candidate gets the votes of the others, and loses its disk before it has sent them an entry.
+    LostCandidate,
+}
+
 /// The parameters of one simulation, derived from its seed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
@@ -148,6 +168,12 @@ pub struct Plan {
     pub sync_ns: (u64, u64),
     /// The conditions of a healthy link.
     pub link: Link,
+    /// The most latency that a link has in addition, in ns. Each link has its own.
+    pub distance_max_ns: u64,
+    /// The limit of the Redis clients' cache, or `None` if the nodes run no Redis server.
+    pub redis: Option<CacheLimit>,
+    /// The faults that precede the random ones.
+    pub script: Option<Script>,
     /// The number of clients.
     pub clients: u64,
     /// How many of the first clients are pinned to one node and only read. Other clients get stuck on a
@@ -209,6 +235,9 @@ impl Plan {
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),
             link: link(random),
+            distance_max_ns: 0,
+            redis: None,
+            script: None,
             clients: random.random_range(3..=8),
             pinned_readers: 0,
             pinned_reads: Consistency::Lease,
@@ -259,6 +288,30 @@ fn faults(random: &mut StdRng) -> Vec<Fault> {
 }
 
 impl Plan {
+    /// Replaces the clients with those of the Redis server. Their runs are short, and have frequent faults of the same kinds.
+    pub(crate) fn for_redis(self, seed: Seed) -> Self {
+        let random = &mut seed.stream("redis plan");
+        let limits = [CacheLimit::None, CacheLimit::None, CacheLimit::Namespace, CacheLimit::Node];
+        let nodes = one_of(random, &[3, 3, 3, 4, 5]);
+        Self {
+            redis: Some(one_of(random, &limits)),
+            nodes,
+            groups: one_of(random, &[1, 2, 3, 3, 3, 3, 3, 4]),
+            replication_factor: self.replication_factor.min(nodes as usize),
+            link: Link { latency_ns: MS / 10, jitter_ns: one_of(random, &[0, MS]), ..Link::default() },
+            distance_max_ns: one_of(random, &[2 * MS, 5 * MS, 10 * MS]),
+            sync_ns: one_of(random, &[(MS / 10, MS), (MS / 10, 3 * MS)]),
+            clients: 0,
+            txn_clients: 0,
+            eviction_keys_max: 0,
+            has_origin: false,
+            keys: 1,
+            fault_interval_ns: one_of(random, &[150 * MS, 400 * MS]),
+            fault_duration_ns: one_of(random, &[200 * MS, 1000 * MS]),
+            ..self
+        }
+    }
+
     /// How far expiry may deviate from real time. Crashes and outages do not affect that.
     pub(crate) fn expiry_tolerances(&self) -> Tolerances {
         let harmless = [

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::near_cache::NodeNearCache;
+use crate::redis::Server;
 
 /// After a pause longer than this, all of a process's timers fire late at once instead of in order.
 const PAUSE_THRESHOLD: Duration = Duration::from_millis(20);
@@ -21,7 +22,9 @@ const PAUSE_THRESHOLD: Duration = Duration::from_millis(20);
 /// One run of a node, from start to exit.
 pub(crate) struct Process {
     node: Option<ClusterNode>,
-    starting: oneshot::Receiver<anyhow::Result<ClusterNode>>,
+    starting: oneshot::Receiver<anyhow::Result<(ClusterNode, Option<Server>)>>,
+    /// The Redis server, if the node has started and has a Redis port.
+    pub(crate) redis: Option<Server>,
     steps: LogSteps,
     log: SharedLog,
     failed: Option<String>,
@@ -46,10 +49,23 @@ impl Process {
         let (sender, starting) = oneshot::channel();
         let http = config.http;
         runtime.spawn(async move {
+            let started = ClusterNode::start_simulated(config.clone(), http, parts).await.map(|node| {
+                let redis = config.resp.is_some().then(|| Server::start(config, &node));
+                (node, redis)
+            });
             // The receiver is gone if the process was killed in the meantime.
-            let _ = sender.send(ClusterNode::start_simulated(config, http, parts).await);
+            let _ = sender.send(started);
         });
-        Ok(Self { node: None, starting, steps, log, failed: None, near: NodeNearCache::default(), runtime })
+        Ok(Self {
+            node: None,
+            redis: None,
+            starting,
+            steps,
+            log,
+            failed: None,
+            near: NodeNearCache::default(),
+            runtime,
+        })
     }
 
     /// The node, once it has started.
@@ -81,7 +97,7 @@ impl Process {
             && let Ok(started) = self.starting.try_recv()
         {
             match started {
-                Ok(node) => self.node = Some(node),
+                Ok((node, redis)) => (self.node, self.redis) = (Some(node), redis),
                 Err(error) => self.failed = Some(format!("not started: {error:#}")),
             }
         }

@@ -7,7 +7,8 @@ use quorate_checker::history::Consistency;
 
 use crate::clock::MS;
 use crate::net::Link;
-use crate::plan::{DurabilityMode, Fault, Plan};
+use crate::plan::{DurabilityMode, Fault, Plan, Script};
+use crate::seed::Seed;
 
 /// The area that a simulation concentrates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -69,6 +70,12 @@ pub enum Profile {
     Liveness,
     /// A majority or all nodes are down for longer than the TTLs, which are read by commands, scripts and transactions.
     Outages,
+    /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the generated faults.
+    Redis,
+    /// Scripted: a leader's snapshot store fails while requests wait at that node.
+    FailedLeader,
+    /// Scripted: a group's first candidate loses its disk after it has requested votes.
+    LostCandidate,
 }
 
 impl Profile {
@@ -100,13 +107,25 @@ impl Profile {
             Self::Chunks => "chunks",
             Self::Liveness => "liveness",
             Self::Outages => "outages",
+            Self::Redis => "redis",
+            Self::FailedLeader => "failed-leader",
+            Self::LostCandidate => "lost-candidate",
+        }
+    }
+
+    /// For how many seconds faults are injected by default, unless the seed decides that.
+    pub(crate) fn seconds(self) -> Option<u64> {
+        match self {
+            Self::Redis => Some(2),
+            Self::FailedLeader | Self::LostCandidate => Some(0),
+            _ => None,
         }
     }
 }
 
 impl Plan {
     /// Restricts this plan to a profile.
-    pub(crate) fn with_profile(self, profile: Profile) -> Self {
+    pub(crate) fn with_profile(self, profile: Profile, seed: Seed) -> Self {
         let calm = Self {
             faults_during_bootstrap: false,
             chunk_bytes: CHUNK_BYTES,
@@ -133,8 +152,17 @@ impl Plan {
         // reconnect.
         let link = Link { latency_ns: MS / 10, jitter_ns: 0, ..Link::default() };
         let quick = Self { timing_ms: [60, 200, 1000], clients: 24, link, ..three.clone() };
+        let scripted = Self {
+            faults: Vec::new(),
+            clients: 0,
+            link: Link { latency_ns: 5 * MS, ..link },
+            ..three.clone()
+        };
         match profile {
             Profile::All => self,
+            Profile::Redis => calm.for_redis(seed),
+            Profile::FailedLeader => Self { script: Some(Script::FailedLeader), ..scripted },
+            Profile::LostCandidate => Self { script: Some(Script::LostCandidate), ..scripted },
             Profile::Leases => Self {
                 faults: vec![Fault::Bridge, Fault::IsolateLeader, Fault::Pause, Fault::Kill],
                 fault_interval_ns: 300 * MS,
@@ -447,12 +475,11 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seed::Seed;
 
     #[test]
     fn profile_preserves_unrelated_settings() {
         let generated = Plan::generate(Seed(3), None);
-        assert_eq!(generated.clone().with_profile(Profile::All), generated);
+        assert_eq!(generated.clone().with_profile(Profile::All, Seed(3)), generated);
         let narrow = [
             Profile::Leases,
             Profile::Transfers,
@@ -476,7 +503,7 @@ mod tests {
             Profile::Liveness,
         ];
         for profile in narrow {
-            let restricted = generated.clone().with_profile(profile);
+            let restricted = generated.clone().with_profile(profile, Seed(3));
             assert_eq!(
                 (restricted.fault_phase_ns, restricted.ttl_ms),
                 (generated.fault_phase_ns, generated.ttl_ms)

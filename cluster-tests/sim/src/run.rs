@@ -14,10 +14,11 @@ use crate::faults::Nemesis;
 use crate::observer::ReplicaObserver;
 use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
+use crate::redis::RedisWorkload;
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::{check_entry_count, check_transfers};
-use crate::{liveness, majority_liveness, panics, replication_modes};
+use crate::{liveness, majority_liveness, panics, regressions, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
 const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
@@ -35,7 +36,8 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn new(seed: Seed, options: &Options, dir: &Path, trace: Trace) -> Self {
-        let plan = Plan::generate(seed, options.seconds).with_profile(options.profile);
+        let plan = Plan::generate(seed, options.seconds.or(options.profile.seconds()))
+            .with_profile(options.profile, seed);
         trace.event(format!("{plan:?}"));
         let observer = ReplicaObserver::new(&plan);
         let cluster = Cluster::new(seed, plan, dir, trace);
@@ -47,9 +49,13 @@ impl Run {
         self.bootstrap()?;
         check_entry_count(self)?;
         replication_modes::configure(self)?;
+        let mut redis = RedisWorkload::start(self)?;
         let until_ns = self.cluster.now_ns + self.cluster.plan.fault_phase_ns;
         while self.cluster.now_ns < until_ns {
             self.nemesis.tick(&mut self.cluster);
+            if let Some(redis) = &mut redis {
+                redis.tick(&self.cluster);
+            }
             self.tick()?;
         }
         majority_liveness::check(self)?;
@@ -57,6 +63,9 @@ impl Run {
         self.cluster.trace.event("healed");
         self.cluster.clients_active = false;
         self.until("clients got their last responses", QUIET_WITHIN_NS, |cluster| cluster.quiet())?;
+        if let Some(redis) = redis {
+            redis.finish(self)?;
+        }
         liveness::check(self)?;
         check_history(&self.cluster.history, &self.cluster.plan)?;
         self.cluster.transactions.check()?;
@@ -69,6 +78,7 @@ impl Run {
     /// Starts the machines and, unless faults begin immediately, waits for bootstrap.
     fn bootstrap(&mut self) -> Result<(), Violation> {
         self.cluster.machines.values_mut().for_each(crate::machine::Machine::start);
+        regressions::inject(self)?;
         if self.cluster.plan.faults_during_bootstrap {
             return Ok(());
         }

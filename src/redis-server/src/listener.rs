@@ -73,6 +73,22 @@ impl Resp {
         self.accept_until(listener, None, ListenerKind::Standalone, stop, grace_period).await
     }
 
+    /// Serves one standalone client whose connection comes from no listener, as those of the simulator do.
+    pub fn serve_connection(&self, stream: Stream) -> BoxFuture<'static, ()> {
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            let Some((ticket, _displaced)) =
+                Admission::new(shared.config.resp_connections, CLIENT_GRACE_PERIOD).admit()
+            else {
+                return;
+            };
+            let acceptor =
+                ClientAcceptor { tls: None, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
+            let (_running, stopping) = watch::channel(None);
+            handshake_and_serve(stream, ticket, acceptor, ListenerKind::Standalone, shared, stopping).await;
+        })
+    }
+
     async fn accept_until(
         &self,
         listener: impl Listener<Connection: Into<Stream>>,

@@ -56,6 +56,12 @@ impl Nemesis {
         });
     }
 
+    /// Turns a machine off for good.
+    pub(crate) fn destroy(&mut self, cluster: &mut Cluster, number: u64) {
+        self.lost.push(number);
+        self.crash(cluster, &[number], true, 0);
+    }
+
     /// Permanently destroys a node's disks, at most once per run, and replaces it with a node under a new id.
     pub(super) fn replace(&mut self, cluster: &mut Cluster, number: u64) {
         // Losing a node before bootstrap has finished would leave the others waiting for it.
@@ -63,8 +69,7 @@ impl Nemesis {
         if !self.lost.is_empty() || number > cluster.plan.nodes || !bootstrapped {
             return;
         }
-        self.lost.push(number);
-        self.crash(cluster, &[number], true, 0);
+        self.destroy(cluster, number);
         let new = cluster.machines.keys().copied().max().unwrap_or(0) + 1;
         cluster.add(new, &self.dir.clone(), 0);
         self.schedule(cluster, 0, Undo::Start(new));

@@ -22,7 +22,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
     Case { mutant, seed_limit, profile }
 }
 
-/// The mutants in the Redis server, which the simulator does not run. `.ci/full` runs an integration test for each.
+/// The mutants in the Redis server that the simulated workloads do not aim at. `.ci/full` runs an integration test for each.
 pub(super) const NOT_SIMULATED: [Mutant; 3] =
     [Mutant::TrustDryRuns, Mutant::DeliverOnArrival, Mutant::SkipSuspectedNode];
 
@@ -91,10 +91,15 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::RecoverIgnoresPrepared, 20, Profile::Commits),
     case(Mutant::ForgetBeforeFinish, 60, Profile::Commits),
     case(Mutant::ReuseTxnId, 40, Profile::Commits),
+    case(Mutant::ReservedPosition, 100, Profile::Redis),
+    case(Mutant::DeleteAbsentLeavesNoIntent, 100, Profile::Redis),
+    case(Mutant::StaggeredCheckpoints, 100, Profile::Redis),
+    case(Mutant::PopIgnoresOtherKeys, 100, Profile::Redis),
+    case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 22] = [
+pub(super) const PROFILES: [Profile; 23] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -117,6 +122,7 @@ pub(super) const PROFILES: [Profile; 22] = [
     Profile::Chunks,
     Profile::Liveness,
     Profile::Outages,
+    Profile::Redis,
 ];
 
 #[cfg(test)]

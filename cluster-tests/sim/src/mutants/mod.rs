@@ -45,7 +45,7 @@ impl MutationTest {
     /// If a mutant is in code that is not simulated, or the table could not be printed.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<bool> {
         if let Some(mutant) = self.mutants.iter().find(|&mutant| cases::NOT_SIMULATED.contains(mutant)) {
-            anyhow::bail!("the simulator does not run the code of {mutant}; see cluster-tests/README.md");
+            anyhow::bail!("the simulator has no workload for {mutant}; see cluster-tests/README.md");
         }
         writeln!(out, "{}", Row::header())?;
         let mut rows = Vec::new();

@@ -69,11 +69,14 @@ pub(super) fn retransmit_ns(random: &mut StdRng) -> u64 {
 pub(super) struct Links {
     all: BTreeMap<(u64, u64), Link>,
     usual: Link,
+    /// The latency that a link has on top of its conditions, in ns.
+    pub(super) distances_ns: BTreeMap<(u64, u64), u64>,
 }
 
 impl Links {
     pub(super) fn get(&self, from: u64, to: u64) -> Link {
-        self.all.get(&(from, to)).copied().unwrap_or(self.usual)
+        let link = self.all.get(&(from, to)).copied().unwrap_or(self.usual);
+        Link { latency_ns: link.latency_ns + self.distances_ns.get(&(from, to)).unwrap_or(&0), ..link }
     }
 
     pub(super) fn set(&mut self, from: u64, to: u64, link: Link) {

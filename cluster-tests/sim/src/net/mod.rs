@@ -162,6 +162,19 @@ impl SimNetwork {
         pipes.filter(|pipe| (pipe.from, pipe.to) == (from, to)).for_each(|pipe| pipe.drain_by(at_ns));
     }
 
+    /// Gives about half of the links between the first machines a further latency of up to `max_ns`, which outlasts faults.
+    pub fn add_distances(&self, machines: u64, max_ns: u64, random: &mut StdRng) {
+        let distances_ns = &mut self.lock().links.distances_ns;
+        for from in 1..=machines {
+            for to in 1..from {
+                if random.random_bool(0.5) {
+                    distances_ns
+                        .extend([(from, to), (to, from)].map(|link| (link, random.random_range(0..=max_ns))));
+                }
+            }
+        }
+    }
+
     /// Resets every link to `usual`.
     pub fn heal(&self, usual: Link) {
         let mut state = self.lock();

@@ -10,6 +10,7 @@ use quorate_checker::history::Outcome;
 use quorate_checker::transactions::{MicroOp, Transaction};
 use quorate_cluster::ClusterNode;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
+use quorate_state::map::Entry;
 use tokio::time::Instant;
 
 use super::request::elements;
@@ -45,7 +46,8 @@ impl Backups {
         (self.started, self.next_ns) = (self.started + 1, now_ns + INTERVAL_NS);
         let complete = self.complete.clone();
         machine.spawn(|node| async move {
-            if let Some(lists) = take(&node).await {
+            if let Some(entries) = take_backup(&node, TIMEOUT).await {
+                let lists = entries.into_iter().map(|(key, entry)| (key, elements(Some(&entry)))).collect();
                 complete.lock().push((now_ns, lists));
             }
         });
@@ -78,9 +80,10 @@ impl Backups {
 }
 
 /// Returns the contents of a backup, or `None` if it has failed.
-async fn take(node: &ClusterNode) -> Option<Lists> {
-    let mut backup = node.backups().start(None, Instant::now() + TIMEOUT).await.ok()?;
-    let (mut reader, mut pages, mut lists) = (BackupReader::default(), PageReader::default(), Lists::new());
+pub(crate) async fn take_backup(node: &ClusterNode, timeout: Duration) -> Option<BTreeMap<Key, Entry>> {
+    let mut backup = node.backups().start(None, Instant::now() + timeout).await.ok()?;
+    let (mut reader, mut pages, mut entries) =
+        (BackupReader::default(), PageReader::default(), BTreeMap::new());
     while let Some(bytes) = backup.next().await {
         reader.push(&bytes);
         while let Some(frame) = reader.next_frame().ok()? {
@@ -88,10 +91,13 @@ async fn take(node: &ClusterNode) -> Option<Lists> {
                 BackupFrame::Page(page) => {
                     for record in pages.read(&page).expect("a backup has valid pages") {
                         let BackupRecord::Key(record) = record else { continue };
-                        lists.insert(record.copied.key, elements(record.copied.entry.as_ref()));
+                        match record.copied.entry {
+                            Some(entry) => entries.insert(record.copied.key, entry),
+                            None => entries.remove(&record.copied.key),
+                        };
                     }
                 }
-                BackupFrame::End(_) => return Some(lists),
+                BackupFrame::End(_) => return Some(entries),
                 _ => {}
             }
         }

@@ -19,6 +19,7 @@ use quorate_checker::transactions;
 use quorate_checker::transactions::{MicroOp, Transaction};
 
 use self::backups::Backups;
+pub(crate) use self::backups::take_backup;
 use self::client::{TxnClient, TxnRequest};
 pub(crate) use self::contention::check_contention;
 pub(crate) use self::entry_count::check_entry_count;

@@ -26,6 +26,9 @@ pub enum Stream {
     Tls(Box<TlsStream>),
     /// A connection on a Unix socket, which is never encrypted.
     Unix(UnixStream),
+    /// The connection of a simulated client. Its buffer must be unlimited, because it always counts as writable.
+    #[cfg(feature = "simulation")]
+    Simulated(tokio::io::DuplexStream),
 }
 
 impl From<TcpStream> for Stream {
@@ -46,6 +49,8 @@ impl AsFd for Stream {
             Self::Plain(tcp) => tcp.as_fd(),
             Self::Tls(tls) => tls.get_ref().0.as_fd(),
             Self::Unix(unix) => unix.as_fd(),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => unreachable!("a simulated connection does not come from a listener"),
         }
     }
 }
@@ -56,6 +61,8 @@ impl Stream {
             Self::Plain(tcp) => Some(tcp),
             Self::Tls(tls) => Some(tls.get_ref().0),
             Self::Unix(_) => None,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => None,
         }
     }
 
@@ -71,6 +78,8 @@ impl Stream {
             Self::Plain(tcp) => tcp.ready(Interest::ERROR).await,
             Self::Tls(tls) => tls.get_ref().0.ready(Interest::ERROR).await,
             Self::Unix(unix) => unix.ready(Interest::ERROR).await,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => std::future::pending().await,
         };
     }
 
@@ -85,6 +94,12 @@ impl Stream {
         match self {
             Self::Plain(tcp) => tcp.try_write(bytes),
             Self::Unix(unix) => unix.try_write(bytes),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(pipe) => {
+                // Like a socket's `try_write`, this must not depend on the task's budget.
+                let write = tokio::task::unconstrained(tokio::io::AsyncWriteExt::write(pipe, bytes));
+                ready_or_would_block(std::pin::pin!(write).poll(&mut noop_context()))
+            }
             Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_write(&mut noop_context(), bytes)),
         }
     }
@@ -94,6 +109,8 @@ impl Stream {
     pub fn try_flush(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(_) | Self::Unix(_) => Ok(()),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => Ok(()),
             Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_flush(&mut noop_context())),
         }
     }
@@ -102,6 +119,8 @@ impl Stream {
     pub fn has_buffered_output(&self) -> bool {
         match self {
             Self::Plain(_) | Self::Unix(_) => false,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => false,
             Self::Tls(tls) => tls.get_ref().1.wants_write(),
         }
     }
@@ -121,6 +140,8 @@ impl Stream {
         match self {
             Self::Plain(tcp) => Pin::new(tcp),
             Self::Unix(unix) => Pin::new(unix),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(pipe) => Pin::new(pipe),
             Self::Tls(tls) => Pin::new(tls),
         }
     }
@@ -130,6 +151,8 @@ impl Stream {
         match self {
             Self::Plain(tcp) => tcp.poll_write_ready(cx),
             Self::Unix(unix) => unix.poll_write_ready(cx),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => Poll::Ready(Ok(())),
             Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
         }
     }
@@ -180,6 +203,8 @@ impl AsyncWrite for Stream {
         match self {
             Self::Plain(tcp) => tcp.is_write_vectored(),
             Self::Unix(unix) => unix.is_write_vectored(),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => false,
             Self::Tls(tls) => tls.is_write_vectored(),
         }
     }

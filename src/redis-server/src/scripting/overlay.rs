@@ -610,7 +610,8 @@ impl Overlay {
         };
         let may_have_intents = self.consistency == Consistency::Local
             && node.spans_groups(watched.iter().map(|(key, _)| key))
-            && !watched.iter().all(is_applied);
+            && !watched.iter().all(is_applied)
+            && !mutant!(ValidateScriptOnce);
         async move {
             if may_have_intents && !node.are_unchanged(watched, deadline).await? {
                 return Ok(false);

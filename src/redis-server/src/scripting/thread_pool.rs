@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::thread::Builder;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use quorate_base::blocking::cores;
+use quorate_base::blocking::{self, cores};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -75,7 +75,12 @@ impl WorkerPool {
                     drop(done.send((work(), share)));
                 }
             });
-            self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
+            if blocking::runs_inline() {
+                // A simulation has one thread, so its scripts cannot wait for a key that they have not declared.
+                blocking::spawn(work);
+            } else {
+                self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
+            }
             result.await.map_err(|_| WorkerError::Panicked)
         };
         timeout_at(deadline, run).await.map_err(|_| WorkerError::TimedOut)?

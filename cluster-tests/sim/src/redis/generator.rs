@@ -1,0 +1,160 @@
+//! Chooses the commands of a connection.
+
+use std::ops::Range;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
+use super::command::{Command, KeyId, LISTS, LONG_TTL_MS, STRINGS};
+
+/// The commands that a round concentrates on. With all of them at once, few would meet on the same key in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mix {
+    /// Writes and reads of several strings at once.
+    Transactions,
+    /// Writes of single strings, one after another.
+    Sequences,
+    /// Fill leases, cached absences, tags and deletes.
+    Caching,
+    /// A few elements that move between lists.
+    Queues,
+    Everything,
+}
+
+impl Mix {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Transactions, Self::Sequences, Self::Caching, Self::Queues, Self::Everything];
+}
+
+pub(super) struct Generator {
+    pub(super) random: StdRng,
+    mix: Mix,
+    /// The unique prefix of this connection's values.
+    name: String,
+    values: u32,
+    /// The fill leases that the connection has been granted and has not used yet.
+    pub(super) leases: Vec<(KeyId, i64)>,
+    is_watching: bool,
+}
+
+impl Generator {
+    pub(super) fn new(random: StdRng, mix: Mix, name: String) -> Self {
+        Self { random, mix, name, values: 0, leases: Vec::new(), is_watching: false }
+    }
+
+    /// Returns the commands to send at once.
+    pub(super) fn pipeline(&mut self) -> Vec<Command> {
+        if std::mem::take(&mut self.is_watching) {
+            return vec![self.transaction()];
+        }
+        match (self.mix, self.random.random_range(0..10)) {
+            (Mix::Transactions, 0..4) => vec![self.reading_script()],
+            (Mix::Transactions | Mix::Everything, 4) => {
+                self.is_watching = true;
+                let key = self.random.random_range(STRINGS);
+                vec![Command::Watch(key), Command::Get(key)]
+            }
+            (Mix::Transactions, 5..9) => vec![Command::MSet(self.keys(STRINGS), self.value())],
+            (Mix::Sequences, _) => self.several(1..3, Self::data_command),
+            (Mix::Caching | Mix::Everything, 0) => vec![Command::Invalidate(0)],
+            (Mix::Queues, 0..7) => vec![self.data_command()],
+            _ => self.several(1..4, Self::command),
+        }
+    }
+
+    fn command(&mut self) -> Command {
+        match (self.mix, self.random.random_range(0..12)) {
+            (_, 0) | (Mix::Everything, 1 | 2) => self.transaction(),
+            (_, 3) => self.script(),
+            (Mix::Caching, 4..8) | (Mix::Everything, 4) => Command::Lease(self.random.random_range(STRINGS)),
+            (Mix::Queues, 4..7) | (Mix::Everything, 5) => {
+                Command::Pop { keys: self.keys(LISTS), blocks: true }
+            }
+            (Mix::Queues, 7) => self.move_element(true),
+            (_, 8..) if !self.leases.is_empty() => {
+                let (key, token) = self.leases.remove(0);
+                Command::Fill { key, value: self.value(), token }
+            }
+            _ => self.data_command(),
+        }
+    }
+
+    fn transaction(&mut self) -> Command {
+        if self.mix == Mix::Caching && self.random.random_bool(0.5) {
+            return Command::Exec(self.several(1..4, Self::data_command));
+        }
+        let queued = |own: &mut Self| if own.random.random_bool(0.2) { own.script() } else { own.call() };
+        Command::Exec(self.several(1..4, queued))
+    }
+
+    fn script(&mut self) -> Command {
+        Command::Script { calls: self.several(1..4, Self::call), is_read_only: false }
+    }
+
+    /// Returns a command for a script, or for a transaction that may run like one. In a simulation these can use only
+    /// declared keys, and the internal key of a cached absence cannot be declared.
+    fn call(&mut self) -> Command {
+        match self.data_command() {
+            Command::Absent(key) => Command::Del(vec![key]),
+            command => command,
+        }
+    }
+
+    fn reading_script(&mut self) -> Command {
+        let calls = self.keys(STRINGS).into_iter().map(Command::Get).collect();
+        Command::Script { calls, is_read_only: self.random.random_bool(0.2) }
+    }
+
+    /// Returns a command that a transaction may contain too.
+    fn data_command(&mut self) -> Command {
+        let mix = match self.mix {
+            Mix::Everything => Mix::ALL[self.random.random_range(0..Mix::ALL.len())],
+            mix => mix,
+        };
+        let key = self.random.random_range(STRINGS);
+        match (mix, self.random.random_range(0..10)) {
+            (Mix::Transactions, 0..5) => Command::MSet(self.keys(STRINGS), self.value()),
+            (Mix::Transactions, 5) => Command::MSetNx(self.keys(STRINGS), self.value()),
+            (Mix::Transactions, 6) | (Mix::Caching, 0..2) => Command::Del(self.keys(STRINGS)),
+            (Mix::Transactions, _) => Command::MGet(self.keys(STRINGS)),
+            (Mix::Sequences, 0..2) => Command::Set { key, value: self.value(), ttl_ms: None },
+            (Mix::Sequences, _) => Command::Append(key, self.value()),
+            (Mix::Caching, 2) => Command::Del(vec![key]),
+            (Mix::Caching, 3..6) => Command::Absent(key),
+            (Mix::Caching, 6 | 7) => Command::SetTagged(key, self.value()),
+            (Mix::Caching, _) => Command::Get(key),
+            (Mix::Queues, 0..3) => Command::Push(self.random.random_range(LISTS), self.value()),
+            (Mix::Queues, 3..6) => self.move_element(false),
+            (Mix::Queues, 6..9) => Command::Pop { keys: self.keys(LISTS), blocks: false },
+            (Mix::Queues, _) => Command::Range(self.random.random_range(LISTS)),
+            (Mix::Everything, 0..3) => {
+                Command::Set { key, value: self.value(), ttl_ms: Some(self.random.random_range(5..80)) }
+            }
+            (Mix::Everything, 3 | 4) => Command::Set { key, value: self.value(), ttl_ms: Some(LONG_TTL_MS) },
+            (Mix::Everything, _) => Command::Publish(self.value()),
+        }
+    }
+
+    fn move_element(&mut self, blocks: bool) -> Command {
+        let keys = self.keys(LISTS);
+        Command::Move { from: keys[0], to: keys[1], blocks }
+    }
+
+    fn several(&mut self, count: Range<usize>, choose: impl Fn(&mut Self) -> Command) -> Vec<Command> {
+        (0..self.random.random_range(count)).map(|_| choose(self)).collect()
+    }
+
+    /// Returns at least two of the keys, in any order.
+    fn keys(&mut self, all: Range<KeyId>) -> Vec<KeyId> {
+        let mut keys: Vec<KeyId> = all.collect();
+        keys.shuffle(&mut self.random);
+        keys.truncate(self.random.random_range(2..=keys.len()));
+        keys
+    }
+
+    fn value(&mut self) -> String {
+        self.values += 1;
+        format!("{}v{}", self.name, self.values)
+    }
+}
