@@ -255,6 +255,10 @@ impl Writer {
             return Err(Declined::NotLeader(None));
         };
         self.admission.admit_write(&replica, &batch)?;
+        // The queue of a leader that has lost its quorum does not move, so the outcome would be unknown.
+        if replica.proposals_queued() > 0 && replica.status().leader().is_none() {
+            return Err(Declined::NotLeader(None));
+        }
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
         if let Some(detail) = replica.quotas().refusal(executed) {

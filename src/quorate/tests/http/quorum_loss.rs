@@ -114,3 +114,18 @@ async fn voter_removal_that_would_lose_quorum_is_rejected() {
     assert_eq!(group["voters"].as_array().unwrap().len(), 3, "{group}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_loses_its_quorum_with_writes_in_flight_refuses_later_writes() {
+    let mut cluster = Cluster::with_groups(3, 1).await;
+    let find_leader = async || cluster.servers.iter().position(|server| server.node.storage().leads(1));
+    let index = eventually("the group has a leader", find_leader).await;
+    let leader = cluster.servers.swap_remove(index);
+    drop(cluster);
+    // The first of these writes fill the entries in flight, while the lease is still valid.
+    eventually("a write is reported as not applied", async || {
+        let response = leader.client.put("/v1/kv/default/k?timeout=100ms", r#"{"value":1}"#).await;
+        (response.status == 503 && response.json(503)["outcome"] == "not_applied").then_some(())
+    })
+    .await;
+}
