@@ -117,7 +117,7 @@ async fn backup_never_has_a_write_without_the_one_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pause_ends_by_itself_and_a_later_write_fails_the_checkpoint() {
+async fn pause_ends_automatically_and_a_later_write_fails_the_checkpoint() {
     let cluster = Cluster::with_groups(1, 1).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("SET a 0").await, "+OK");
