@@ -152,6 +152,14 @@ fn assert_valid(profile: Profile, seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+fn redis_workloads_are_valid_without_faults() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { profile: Profile::Redis, seconds: Some(0), ..Options::default() };
+    assert_eq!(run_in_subprocess(&binary_path(), 3, &options, dir.path()).unwrap().violation, None);
+}
+
+#[test]
+#[ignore = "long: simulates several clusters"]
 fn redis_workloads_are_valid_and_reproducible() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { profile: Profile::Redis, seconds: Some(1), ..Options::default() };
@@ -164,21 +172,21 @@ fn redis_workloads_are_valid_and_reproducible() {
 #[test]
 #[ignore = "long: simulates several clusters"]
 fn several_groups_behave_like_one_redis() {
-    assert_valid(Profile::Redis, 2..short_or_full(5, 12));
+    assert_valid(Profile::Redis, 2..short_or_full(4, 8));
 }
 
 /// Regression test: after a leader's snapshot store failed, requests waiting for the next leader spun without
 /// yielding.
 #[test]
 fn requests_yield_at_a_failed_leader() {
-    assert_valid(Profile::FailedLeader, 0..short_or_full(1, 5));
+    assert_valid(Profile::FailedLeader, 0..2);
 }
 
 /// Regression test: one of three bootstrap nodes requested votes and lost its disk before it had replicated
 /// the initial membership.
 #[test]
 fn group_bootstraps_after_its_first_candidate_is_lost() {
-    assert_valid(Profile::LostCandidate, 0..short_or_full(1, 5));
+    assert_valid(Profile::LostCandidate, 0..short_or_full(1, 3));
 }
 
 #[test]

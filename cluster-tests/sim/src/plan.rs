@@ -143,7 +143,7 @@ pub enum CacheLimit {
 /// A sequence of faults that once exposed a bug, and that occurs with every seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Script {
-    /// A leader's snapshot store fails while requests wait at that node.
+    /// A leader's log or snapshot store fails while requests wait at that node.
     FailedLeader,
     /// A group's first candidate gets the votes of the others, and loses its disk before it has sent them an entry.
     LostCandidate,
@@ -299,7 +299,7 @@ impl Plan {
             groups: one_of(random, &[1, 2, 3, 3, 3, 3, 3, 4]),
             replication_factor: self.replication_factor.min(nodes as usize),
             link: Link { latency_ns: MS / 10, jitter_ns: one_of(random, &[0, MS]), ..Link::default() },
-            distance_max_ns: one_of(random, &[2 * MS, 5 * MS, 10 * MS]),
+            distance_max_ns: one_of(random, &[10 * MS, 20 * MS, 25 * MS]),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS / 10, 3 * MS)]),
             clients: 0,
             txn_clients: 0,

@@ -72,7 +72,7 @@ pub enum Profile {
     Outages,
     /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the generated faults.
     Redis,
-    /// Scripted: a leader's snapshot store fails while requests wait at that node.
+    /// Scripted: a leader's log or snapshot store fails while requests wait at that node.
     FailedLeader,
     /// Scripted: a group's first candidate loses its disk after it has requested votes.
     LostCandidate,

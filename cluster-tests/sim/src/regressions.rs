@@ -6,8 +6,9 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use quorate_checker::history::Input;
-use tokio::time::{Instant, sleep};
+use quorate_checker::history::{Consistency, Input};
+use quorate_wal::testing::Fault as DiskFault;
+use tokio::time::Instant;
 
 use crate::clock::SECOND;
 use crate::cluster::Cluster;
@@ -20,6 +21,8 @@ use crate::{liveness, request};
 const GROUP: u32 = 1;
 /// The time limit for each step, in ns.
 const WITHIN_NS: u64 = 10 * SECOND;
+/// The number of reads, and of writes, that arrive while the leader fails.
+const REQUESTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the plan's script, if it has one, on machines that have just been started.
@@ -38,17 +41,31 @@ fn fail_leader(run: &mut Run) -> Result<(), Violation> {
     let leader = run.cluster.leader_of(GROUP).expect("every group has a leader");
     let machine = &run.cluster.machines[&leader];
     machine.spawn(|node| async move {
-        loop {
-            let write = vec![("waiting".to_owned(), Input::Set { value: "v".to_owned(), ttl_ms: None })];
-            tokio::spawn(request::execute(node.clone(), write, REQUEST_TIMEOUT));
-            sleep(Duration::from_millis(1)).await;
+        // The process exits at the end of this tick, so these requests cannot wait for a timer to start them.
+        node.storage().failed().await;
+        for _ in 0..REQUESTS {
+            for input in
+                [Input::Get(Consistency::Linearizable), Input::Set { value: "v".to_owned(), ttl_ms: None }]
+            {
+                tokio::spawn(request::execute(
+                    node.clone(),
+                    vec![("waiting".to_owned(), input)],
+                    REQUEST_TIMEOUT,
+                ));
+            }
+            tokio::task::yield_now().await;
         }
     });
-    run.pass(SECOND / 20)?;
-    let machine = &run.cluster.machines[&leader];
-    machine.snapshots.fail_write(0, ErrorKind::Other);
-    machine.spawn(|node| async move { drop(node.snapshot(GROUP, Instant::now() + REQUEST_TIMEOUT).await) });
-    run.until("the failed snapshot stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
+    if run.cluster.seed.0.is_multiple_of(2) {
+        machine.disk.fault_at(0, DiskFault::Fail(ErrorKind::Other));
+        let write = vec![("failing".to_owned(), Input::Set { value: "v".to_owned(), ttl_ms: None })];
+        machine.spawn(|node| async move { drop(request::execute(node, write, REQUEST_TIMEOUT).await) });
+    } else {
+        machine.snapshots.fail_write(0, ErrorKind::Other);
+        machine
+            .spawn(|node| async move { drop(node.snapshot(GROUP, Instant::now() + REQUEST_TIMEOUT).await) });
+    }
+    run.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
 }
 
 fn lose_candidate(run: &mut Run) -> Result<(), Violation> {

@@ -93,7 +93,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ReuseTxnId, 40, Profile::Commits),
     case(Mutant::ReservedPosition, 100, Profile::Redis),
     case(Mutant::DeleteAbsentLeavesNoIntent, 100, Profile::Redis),
-    case(Mutant::StaggeredCheckpoints, 100, Profile::Redis),
+    case(Mutant::StaggeredCheckpoints, 200, Profile::Redis),
     case(Mutant::PopIgnoresOtherKeys, 100, Profile::Redis),
     case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
 ];

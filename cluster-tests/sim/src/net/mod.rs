@@ -162,14 +162,21 @@ impl SimNetwork {
         pipes.filter(|pipe| (pipe.from, pipe.to) == (from, to)).for_each(|pipe| pipe.drain_by(at_ns));
     }
 
-    /// Gives about half of the links between the first machines a further latency of up to `max_ns`, which outlasts faults.
+    /// Gives links between the first machines a further latency, which outlasts faults: either `max_ns` to one link, so
+    /// that several writes fit into its delay, or up to a third of that to about half of them.
     pub fn add_distances(&self, machines: u64, max_ns: u64, random: &mut StdRng) {
         let distances_ns = &mut self.lock().links.distances_ns;
+        if random.random_bool(0.5) {
+            let one = random.random_range(1..=machines);
+            let other = one % machines + 1;
+            return distances_ns.extend([((one, other), max_ns), ((other, one), max_ns)]);
+        }
         for from in 1..=machines {
             for to in 1..from {
                 if random.random_bool(0.5) {
-                    distances_ns
-                        .extend([(from, to), (to, from)].map(|link| (link, random.random_range(0..=max_ns))));
+                    distances_ns.extend(
+                        [(from, to), (to, from)].map(|link| (link, random.random_range(0..=max_ns / 3))),
+                    );
                 }
             }
         }

@@ -18,8 +18,8 @@ use super::model::{bulk, elements, fill_token};
 use crate::request::key;
 use crate::transactions::take_backup;
 
-/// The number of pipelines that one connection sends.
-const PIPELINES: usize = 4;
+/// The number of large keys that one connection writes.
+const FILLS: usize = 4;
 /// The number of keys that fill the cache.
 const FILLERS: usize = 36;
 /// The size of each, in bytes.
@@ -113,8 +113,8 @@ pub(super) async fn work(
     mut generator: Generator,
 ) -> Option<()> {
     let mut session = Session::open(&server, shared, round).await?;
-    for _ in 0..PIPELINES {
-        sleep(Duration::from_millis(generator.random.random_range(0..6))).await;
+    for pause_ms in generator.pauses_ms() {
+        sleep(Duration::from_millis(pause_ms)).await;
         let commands = generator.pipeline();
         let replies = session.call(&commands, generator.random.random_range(0..500).min(100)).await?;
         for (command, reply) in commands.iter().zip(&replies) {
@@ -172,7 +172,7 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
 pub(super) async fn fill_cache(server: Server, mut random: StdRng) -> Option<()> {
     let mut connection = server.connect().await?;
     let value = "x".repeat(FILLER_BYTES);
-    for _ in 0..PIPELINES {
+    for _ in 0..FILLS {
         let filler = random.random_range(0..FILLERS);
         let expiry = if random.random_bool(0.7) { format!(" PX {LONG_TTL_MS}") } else { String::new() };
         if let Value::Error(_) = connection.request(&format!("SET filler{filler} {value}{expiry}")).await? {

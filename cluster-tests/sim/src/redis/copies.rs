@@ -1,4 +1,4 @@
-//! The applications that keep copies of keys, each as the book tells them to: with `CLIENT TRACKING`, in a near cache,
+//! The applications that keep copies of keys, each as the book describes: with `CLIENT TRACKING`, in a near cache,
 //! and from the change feed. Each returns when its connection ends, and is then started again at any node.
 
 use std::collections::BTreeMap;

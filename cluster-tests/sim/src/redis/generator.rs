@@ -20,11 +20,31 @@ pub(super) enum Mix {
     /// A few elements that move between lists.
     Queues,
     Everything,
+    /// One connection overwrites all strings without a pause, so each commit meets the clean-up of the previous one.
+    Burst,
+    /// Connections move the elements that they have pushed from list to list, while others pop from all lists.
+    Relay,
 }
 
 impl Mix {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Transactions, Self::Sequences, Self::Caching, Self::Queues, Self::Everything];
+    pub(super) const ALL: [Self; 7] = [
+        Self::Transactions,
+        Self::Sequences,
+        Self::Caching,
+        Self::Queues,
+        Self::Everything,
+        Self::Burst,
+        Self::Relay,
+    ];
+
+    /// Returns the number of connections that work in a round.
+    pub(super) fn connections(self) -> usize {
+        match self {
+            Self::Burst => 1,
+            Self::Sequences | Self::Relay => 3,
+            _ => 4,
+        }
+    }
 }
 
 pub(super) struct Generator {
@@ -36,11 +56,25 @@ pub(super) struct Generator {
     /// The fill leases that the connection has been granted and has not used yet.
     pub(super) leases: Vec<(KeyId, i64)>,
     is_watching: bool,
+    /// The list to which the connection has last added an element.
+    last_list: Option<KeyId>,
 }
 
 impl Generator {
     pub(super) fn new(random: StdRng, mix: Mix, name: String) -> Self {
-        Self { random, mix, name, values: 0, leases: Vec::new(), is_watching: false }
+        Self { random, mix, name, values: 0, leases: Vec::new(), is_watching: false, last_list: None }
+    }
+
+    /// Returns the pause before each of the connection's pipelines, in ms.
+    pub(super) fn pauses_ms(&mut self) -> Vec<u64> {
+        let (count, max_ms) = match self.mix {
+            Mix::Burst => (self.random.random_range(2..6), 0),
+            Mix::Sequences => (12, 1),
+            Mix::Relay => (10, 5),
+            Mix::Caching => (6, 5),
+            _ => (4, 5),
+        };
+        (0..count).map(|_| self.random.random_range(0..=max_ms)).collect()
     }
 
     /// Returns the commands to send at once.
@@ -58,7 +92,7 @@ impl Generator {
             (Mix::Transactions, 5..9) => vec![Command::MSet(self.keys(STRINGS), self.value())],
             (Mix::Sequences, _) => self.several(1..3, Self::data_command),
             (Mix::Caching | Mix::Everything, 0) => vec![Command::Invalidate(0)],
-            (Mix::Queues, 0..7) => vec![self.data_command()],
+            (Mix::Queues, 0..7) | (Mix::Burst | Mix::Relay, _) => vec![self.data_command()],
             _ => self.several(1..4, Self::command),
         }
     }
@@ -128,6 +162,20 @@ impl Generator {
             (Mix::Queues, 3..6) => self.move_element(false),
             (Mix::Queues, 6..9) => Command::Pop { keys: self.keys(LISTS), blocks: false },
             (Mix::Queues, _) => Command::Range(self.random.random_range(LISTS)),
+            (Mix::Burst, _) => Command::MSet(STRINGS.collect(), self.value()),
+            (Mix::Relay, choice) => match self.last_list.take() {
+                Some(from) => {
+                    let to = if from == LISTS.start { LISTS.end - 1 } else { from - 1 };
+                    self.last_list = (choice < 3).then_some(to);
+                    Command::Move { from, to, blocks: false }
+                }
+                None if choice < 3 => {
+                    let list = self.random.random_range(LISTS);
+                    self.last_list = Some(list);
+                    Command::Push(list, self.value())
+                }
+                None => Command::Pop { keys: LISTS.collect(), blocks: false },
+            },
             (Mix::Everything, 0..3) => {
                 Command::Set { key, value: self.value(), ttl_ms: Some(self.random.random_range(5..80)) }
             }

@@ -42,8 +42,6 @@ use crate::trace::Trace;
 pub(crate) const MEMORY_MAX: u64 = 80 << 10;
 /// The quota of the namespace with [`CacheLimit::Namespace`], in bytes.
 const QUOTA_BYTES: u64 = 8 * clients::FILLER_BYTES as u64;
-/// The number of connections that work in a round.
-const CONNECTIONS: usize = 4;
 /// The time after which the next round begins although a fault delays the last one, in ns.
 const ROUND_NS: u64 = 400 * MS;
 /// The pause before a client tries again, in ns.
@@ -212,7 +210,7 @@ impl RedisWorkload {
         shared.lock().add_round(rules);
         self.next_round_ns = cluster.now_ns + ROUND_NS;
         clients.retain(|client| !client.has_ended());
-        for number in 0..CONNECTIONS {
+        for number in 0..mix.connections() {
             clients.push(Task::spawn(cluster, random, |server, random| {
                 clients::work(
                     server,
@@ -225,14 +223,16 @@ impl RedisWorkload {
         if rules.is_full {
             clients.extend((0..2).map(|_| Task::spawn(cluster, random, clients::fill_cache)));
         }
-        let has_backup = mix == Mix::Sequences || random.random_bool(0.2);
-        if has_backup {
-            let delay = Duration::from_millis(random.random_range(0..30));
-            clients.push(Task::spawn(cluster, random, |server, _| {
-                clients::back_up(server, shared.clone(), delay)
-            }));
-        }
-        has_backup.into()
+        let backups = if mix == Mix::Sequences { 4 } else { random.random_bool(0.2).into() };
+        let shared = shared.clone();
+        clients.push(Task::spawn(cluster, random, |server, mut random| async move {
+            for _ in 0..backups {
+                let delay = Duration::from_millis(random.random_range(0..20));
+                clients::back_up(server.clone(), shared.clone(), delay).await?;
+            }
+            Some(())
+        }));
+        backups
     }
 
     /// Starts the applications with copies, and the subscriber, unless they are running.

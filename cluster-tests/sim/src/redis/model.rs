@@ -25,7 +25,7 @@ enum Lease {
     Free,
     Absent,
     /// The token is `None` if its reply was lost.
-    Held {
+    Granted {
         token: Option<i64>,
         is_tag_invalidated: bool,
     },
@@ -148,14 +148,14 @@ impl Store {
             }
             Command::SetTagged(key, value) => entries[*key] = Entry { is_tagged: true, ..Entry::of(value) },
             Command::Invalidate(key) => match &mut entries[*key] {
-                Entry { lease: Lease::Held { is_tag_invalidated, .. }, .. } => *is_tag_invalidated = true,
+                Entry { lease: Lease::Granted { is_tag_invalidated, .. }, .. } => *is_tag_invalidated = true,
                 entry if entry.is_tagged => *entry = Entry::default(),
                 _ => {}
             },
             Command::Absent(key) => entries[*key] = Entry { lease: Lease::Absent, ..Entry::default() },
             Command::Lease(key) => return lease(&mut entries[*key], actual.and_then(fill_token)),
             Command::Fill { key, value, token } => match entries[*key].lease {
-                Lease::Held { token: held, is_tag_invalidated } if held == Some(*token) => {
+                Lease::Granted { token: granted, is_tag_invalidated } if granted == Some(*token) => {
                     if is_tag_invalidated {
                         entries[*key] = Entry::default();
                         return Value::Null;
@@ -199,12 +199,12 @@ impl Store {
 fn lease(entry: &mut Entry, token: Option<i64>) -> Value {
     let state = match entry.lease {
         Lease::Free if entry.string.is_none() => {
-            entry.lease = Lease::Held { token, is_tag_invalidated: false };
+            entry.lease = Lease::Granted { token, is_tag_invalidated: false };
             // No reply has a negative token.
             Value::Integer(token.unwrap_or(-1))
         }
         Lease::Free | Lease::Absent => Value::Integer(0),
-        Lease::Held { .. } => Value::Null,
+        Lease::Granted { .. } => Value::Null,
     };
     Value::Array(vec![bulk_or_null(&entry.string), state])
 }
