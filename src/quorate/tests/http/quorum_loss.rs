@@ -123,9 +123,10 @@ async fn leader_that_loses_its_quorum_with_writes_in_flight_refuses_later_writes
     let leader = cluster.servers.swap_remove(index);
     drop(cluster);
     // The first of these writes fill the entries in flight, while the lease is still valid.
-    eventually("a write is reported as not applied", async || {
+    let refusal = eventually("a write is refused", async || {
         let response = leader.client.put("/v1/kv/default/k?timeout=100ms", r#"{"value":1}"#).await;
-        (response.status == 503 && response.json(503)["outcome"] == "not_applied").then_some(())
+        (response.status == 503 && unavailable(&response)["outcome"] == "not_applied").then_some(response)
     })
     .await;
+    refusal.not_applied(503, "no-leader");
 }

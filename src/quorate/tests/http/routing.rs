@@ -106,6 +106,7 @@ async fn voters(client: &Client) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: transfers hundreds of megabytes"]
 async fn large_batch_is_forwarded_up_to_the_response_size_limit() {
     const VALUE_BYTES: usize = 1 << 20;
     let cluster = Cluster::of(3).await;

@@ -11,15 +11,12 @@ const IDLE_BYTES_MAX: usize = 12 << 10;
 /// File descriptors reserved for anything other than connections.
 const OTHER_FILES_MAX: usize = 1000;
 
-/// Raises this process's open file limit to the hard limit. Returns how many connections that allows, at most
-/// `desired`.
-fn allowed(desired: usize) -> usize {
+/// Raises this process's open file limit to the hard limit, which must allow this many connections.
+fn allow_connections(count: usize) {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let allowed =
-        maximum.map_or(desired, |files| (files as usize).saturating_sub(OTHER_FILES_MAX)).min(desired);
-    assert!(allowed >= desired / 20, "the hard limit on open files allows only {allowed} connections");
-    allowed
+    let needed = (count + OTHER_FILES_MAX) as u64;
+    assert!(maximum.is_none_or(|files| files >= needed), "raise the hard limit on open files to {needed}");
 }
 
 /// Connects, sends `PING` and stays idle. Every other connection stops in the middle of a command.
@@ -38,7 +35,8 @@ async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs more than 1,024 open files"]
 async fn ten_thousand_idle_connections_use_little_memory() {
-    let (first, all) = (100, allowed(9_990));
+    let (first, all) = (100, 9_990);
+    allow_connections(all);
     let server = Process::start();
     let mut redis = Redis::connect(server.resp).await;
     eventually("it serves", async || (query_once(server.resp, "SET a 1").await == "+OK").then_some(())).await;

@@ -67,7 +67,12 @@ async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a
 #[ignore = "needs more than 1,024 open files"]
 async fn node_without_free_descriptors_continues_when_it_has_some_again() {
     for groups in GROUP_COUNTS {
-        let cluster = ThreeNodes::with_open_files(groups, &["--snapshot-log=1MiB"], Some(OPEN_FILES)).await;
+        let cluster = ThreeNodes::with_open_files(
+            groups,
+            &["--snapshot-log=1MiB", "--request-timeout=5s"],
+            Some(OPEN_FILES),
+        )
+        .await;
         let mut redis = cluster.redis(0).await;
         let set_limit = |current| {
             for node in &cluster.nodes {
