@@ -20,6 +20,7 @@ cpu_seconds() {
 step() {
     local name="$1" start=$SECONDS cpu_start
     [[ $name =~ ^(${STEPS:-.*})$ ]] || return 0
+    steps_run=$((${steps_run:-0} + 1))
     cpu_start=$(cpu_seconds)
     shift
     printf '\n== %s: %s\n' "$name" "$*"
@@ -28,6 +29,15 @@ step() {
         exit 1
     fi
     printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
+}
+
+# Prints the verdict. A selection may match nothing in one script, because .ci/full passes it on to .ci/run.
+report_steps() {
+    if [[ -z ${steps_run:-} ]]; then
+        printf '\n== no step of %s matches STEPS=%s\n' "$0" "$STEPS"
+    else
+        printf '\n== all%s passed in %d s\n' "${STEPS:+ $steps_run selected steps}" "$SECONDS"
+    fi
 }
 
 # require_packages "PROGRAM PACKAGE…"…: fails if a program is not on the PATH, and names its Debian packages. If CI or
