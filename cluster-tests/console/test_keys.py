@@ -214,7 +214,7 @@ def test_prefix_tree(console):
 
 
 def test_hostile_names(console):
-    """The zone of every node is hostile too; see `run`."""
+    """The zone of every node is hostile too; see `conftest.py`."""
     page, user = console.open()
     user.wait_for_text('"><img/src=x/onerror=document.title="owned">')
     for key in HOSTILE:

@@ -1,4 +1,4 @@
-# Ten services, written for the images of Redis and Valkey. ../run replaces only `image`.
+# Ten services, written for the images of Redis and Valkey. ../test_image.py replaces only `image`.
 services:
   no-command:
     image: redis:7
