@@ -181,6 +181,13 @@ impl Membership {
             }
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
+            // The rebalancer and other operations repeat their own changes, but an operator should not have to.
+            if matches!((&origin, &result), (ChangeOrigin::Operator, Err(ChangeError::NotLeader(_)))) {
+                let next_leader = replica.status().await_other_leader(Some(membership.storage.id));
+                if timeout(ADMIN_RPC_TIMEOUT, next_leader).await.is_ok() {
+                    return membership.await_change_for(group, change, origin).await;
+                }
+            }
             result.map_err(|error| change_error(group, error))
         });
         Ok(operation)
@@ -461,7 +468,16 @@ impl Membership {
 
     /// Starts a membership change on the group's leader, and waits for its result.
     pub(crate) async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
-        let request = AdminRequest::Change { group, change, origin: ChangeOrigin::Operation };
+        self.await_change_for(group, change, ChangeOrigin::Operation).await
+    }
+
+    async fn await_change_for(
+        &self,
+        group: GroupId,
+        change: GroupChange,
+        origin: ChangeOrigin,
+    ) -> Result<()> {
+        let request = AdminRequest::Change { group, change, origin };
         let mut operation: Operation = self.admin.query_leader(group, &request).await?;
         // The operation fails when its progress or its leader stops.
         while operation.state == OperationState::Running {
