@@ -103,7 +103,9 @@ async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_that_would_evict_is_refused_beforehand() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    // Groups have equal shares of a quota, so the keys fit exactly only if they are divided evenly.
+    let cluster = Cluster::single_with(|config| config.groups = 2).await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for key in 0..40 {
