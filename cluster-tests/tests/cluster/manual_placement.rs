@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use hyper::Method;
+use quorate_base::slot::slot_of;
 use quorate_checker::history::Outcome;
 use quorate_common::api_types::{PlacementMode, RebalanceView};
 use quorate_common::config::Config;
@@ -49,6 +50,25 @@ async fn ensure_voters_stay(cluster: &Cluster, expected: &[u64]) -> anyhow::Resu
     Ok(())
 }
 
+/// Waits until every node knows the staleness of every group. A replica that has just started does not, and
+/// refuses reads with `max_staleness` if its leader is slow to respond.
+async fn await_staleness_bounds(cluster: &Cluster) -> anyhow::Result<()> {
+    for range in admin::cluster(cluster.http(1)?).await?.slots {
+        let mut keys = (0..u32::MAX).map(|number| format!("absent-{number}"));
+        let key = keys.find(|key| (range.first..=range.last).contains(&slot_of(key.as_bytes())));
+        let key = key.context("no key has these slots")?;
+        let path = format!("/v1/kv/default/{key}?consistency=local&max_staleness=24h");
+        for (_, node) in cluster.endpoints() {
+            wait::until("the replica knows its staleness", HEALED_WITHIN, async || {
+                let response = admin::call(node, Method::GET, &path, Value::Null).await.ok()?;
+                (response.status.as_u16() == 404).then_some(())
+            })
+            .await?;
+        }
+    }
+    Ok(())
+}
+
 /// Changes the voters under load, and keeps the load on for `hold`. Fails on any client error.
 async fn change_under_load(cluster: &Cluster, target: &[u64], hold: Duration) -> anyhow::Result<()> {
     // Each history begins with keys that do not exist yet.
@@ -88,11 +108,14 @@ async fn change_under_load(cluster: &Cluster, target: &[u64], hold: Duration) ->
 #[ignore = "load: keeps every core busy"]
 async fn group_goes_from_three_to_five_to_two_to_three_voters_without_a_client_error() -> anyhow::Result<()> {
     let hold = short_or_full(Duration::ZERO, Duration::from_secs(60));
-    let options = Options { timeout: Some(3 * (hold + HEALED_WITHIN)), ..default_settings() };
+    // Five unoptimised nodes need the machine to keep up with a fixed rate of requests.
+    let options =
+        Options { timeout: Some(3 * (hold + HEALED_WITHIN)), runs_alone: true, ..default_settings() };
     with_cluster(5, without_timeouts(options), async |cluster| {
         assert_eq!(voters(cluster, 1).await?, [1, 2, 3]);
         for target in [&[1, 2, 3, 4, 5][..], &[4, 5], &[2, 4, 5]] {
             every_group_takes_writes(cluster.http(1)?).await?;
+            await_staleness_bounds(cluster).await?;
             change_under_load(cluster, target, hold).await?;
             // All nodes restart at once, so the placement can only come from their disks.
             cluster.kill_all()?;
