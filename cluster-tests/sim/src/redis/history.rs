@@ -3,7 +3,7 @@
 //! The search is that of Wing and Gong, with Lowe's memoisation, over all keys of the round at once. The order must
 //! respect real time, and the order in which each connection sent its commands.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt;
 
 use quorate_test_resp::Value;
@@ -118,24 +118,37 @@ struct State {
     store: Store,
 }
 
+/// A call that can be ordered next.
+struct Candidate<'a> {
+    sequence: usize,
+    position: usize,
+    call: &'a Call,
+}
+
 impl State {
-    fn next_calls<'a>(&self, sequences: &'a [Vec<Call>]) -> Vec<(usize, &'a Call)> {
-        let next = |(index, calls): (usize, &'a Vec<Call>)| Some((index, calls.get(self.done[index])?));
-        sequences.iter().enumerate().filter_map(next).collect()
+    /// Returns the next call of each sequence. Calls without a reply may not have happened, so any of them can be next.
+    fn candidates<'a>(&self, sequences: &'a [Vec<Call>]) -> Vec<Candidate<'a>> {
+        let mut candidates = Vec::new();
+        for (sequence, calls) in sequences.iter().enumerate() {
+            for (position, call) in calls.iter().enumerate().skip(self.done[sequence]) {
+                candidates.push(Candidate { sequence, position, call });
+                if call.reply.is_some() {
+                    break;
+                }
+            }
+        }
+        candidates
     }
 
     /// Returns the states that can follow, with the most likely one last. No call can precede one that returned before
-    /// it began, which `calls` have been filtered for.
-    fn successors(&self, calls: &[(usize, &Call)], rules: Rules) -> Vec<Self> {
+    /// it began, which `candidates` have been filtered for.
+    fn successors(&self, candidates: &[Candidate], rules: Rules) -> Vec<Self> {
         let removals = self.store.after_a_removal(rules).into_iter();
         let mut states: Vec<Self> = removals.map(|store| Self { done: self.done.clone(), store }).collect();
-        for &(index, call) in calls {
-            let mut done = self.done.clone();
-            done[index] += 1;
-            if call.reply.is_none() {
-                states.push(Self { done: done.clone(), store: self.store.clone() });
-            }
-            if let Some(store) = self.store.step(index, &call.command, call.reply.as_ref(), rules) {
+        for &Candidate { sequence, position, call } in candidates {
+            if let Some(store) = self.store.step(sequence, &call.command, call.reply.as_ref(), rules) {
+                let mut done = self.done.clone();
+                done[sequence] = position + 1;
                 // Ordering a read as early as it fits rules out no other order.
                 if call.command.changes_nothing() {
                     return vec![Self { done, store }];
@@ -147,34 +160,69 @@ impl State {
     }
 }
 
+/// The states that the search has reached.
+///
+/// If two states differ only in that one has used up more calls without a reply, the other can do all that it can.
+/// Unless the search skips such states, it tries every subset of those calls.
+struct Visited {
+    /// The number of calls with a reply in each sequence. They precede the others.
+    answered: Vec<usize>,
+    /// The values of `done`, by the state that they have in common when only calls with a reply are counted.
+    states: HashMap<State, Vec<Vec<usize>>>,
+    count: usize,
+}
+
+impl Visited {
+    fn new(sequences: &[Vec<Call>]) -> Self {
+        let answered = |calls: &Vec<Call>| calls.iter().filter(|call| call.reply.is_some()).count();
+        Self { answered: sequences.iter().map(answered).collect(), states: HashMap::new(), count: 0 }
+    }
+
+    /// Adds a state, and returns whether it allows anything new.
+    fn insert(&mut self, state: &State) -> bool {
+        let done = state.done.iter().zip(&self.answered).map(|(&done, &answered)| done.min(answered));
+        let common = State { done: done.collect(), store: state.store.clone() };
+        let known = self.states.entry(common).or_default();
+        if known.iter().any(|known| known.iter().zip(&state.done).all(|(known, done)| known <= done)) {
+            return false;
+        }
+        known.push(state.done.clone());
+        self.count += 1;
+        true
+    }
+}
+
 /// Searches for an order of all calls with a reply and of any of the others. If there is none, describes the furthest point.
 fn search(sequences: &[Vec<Call>], rules: Rules) -> Result<(), String> {
     let start = State { done: vec![0; sequences.len()], store: Store::default() };
-    let (mut furthest, mut furthest_return) = (start.clone(), 0);
-    let (mut pending, mut seen) = (vec![start], HashSet::new());
+    let mut furthest = start.clone();
+    let mut furthest_return = 0;
+    let mut pending = vec![start];
+    let mut visited = Visited::new(sequences);
     while let Some(state) = pending.pop() {
-        if !seen.insert(state.clone()) {
+        if !visited.insert(&state) {
             continue;
         }
-        if seen.len() > STATES_MAX {
+        if visited.count > STATES_MAX {
             return Err(format!("undecided after {STATES_MAX} states"));
         }
-        let mut calls = state.next_calls(sequences);
-        let first_return = calls.iter().map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
+        let mut candidates = state.candidates(sequences);
+        let first_return = candidates.iter().map(|next| next.call.returned).min().unwrap_or(u64::MAX);
         if first_return == u64::MAX {
             return Ok(());
         }
-        calls.retain(|(_, call)| call.called < first_return);
-        calls.sort_by_key(|(_, call)| std::cmp::Reverse(call.returned));
-        pending.extend(state.successors(&calls, rules));
+        candidates.retain(|next| next.call.called < first_return);
+        candidates.sort_by_key(|next| std::cmp::Reverse((next.call.returned, next.call.called)));
+        pending.extend(state.successors(&candidates, rules));
         if first_return > furthest_return {
-            (furthest, furthest_return) = (state, first_return);
+            furthest = state;
+            furthest_return = first_return;
         }
     }
-    let mut calls = furthest.next_calls(sequences);
-    calls.retain(|(_, call)| call.called < furthest_return);
-    calls.sort_by_key(|(_, call)| call.returned);
-    let calls: Vec<String> = calls.iter().map(|(_, call)| call.to_string()).collect();
+    let mut candidates = furthest.candidates(sequences);
+    candidates.retain(|next| next.call.called < furthest_return);
+    candidates.sort_by_key(|next| next.call.returned);
+    let calls: Vec<String> = candidates.iter().map(|next| next.call.to_string()).collect();
     Err(format!("no order explains {}", calls.join(", beside ")))
 }
 
@@ -221,6 +269,16 @@ mod tests {
             [true, false, false, true]
         );
         assert_eq!(valid_reads(&lost, Rules::default()), [false; 4]);
+    }
+
+    #[test]
+    fn many_unknown_outcomes_still_get_a_verdict() {
+        let refusal = Value::Error("LOADING".to_owned());
+        let mut calls = vec![call(Command::Invalidate(0), 1, 2, refusal); 40];
+        calls.push(call(Command::Get(0), 3, 4, bulk("never written")));
+        let rules = Rules { has_faults: true, ..Rules::default() };
+        let history = History { rules, connections: vec![calls], backups: Vec::new() };
+        assert!(search(&history.sequences(), rules).unwrap_err().starts_with("no order explains"));
     }
 
     #[test]
