@@ -129,9 +129,16 @@ pub struct Digests {
 impl FrozenMap {
     /// Reads every byte of the state. Each slot is released once it is read, as in a snapshot.
     pub fn digests(self) -> Digests {
+        let mut slots = vec![0; usize::from(SLOTS)];
+        let header = self.checksums(|slot, checksum| slots[usize::from(slot)] = checksum);
+        Digests { header, slots }
+    }
+
+    /// Passes the checksum of each slot that has a table to `visit`, and returns that of the header.
+    fn checksums(self, mut visit: impl FnMut(Slot, u32)) -> u32 {
         let mut crc = crc32fast::Hasher::new();
         header::chunks(&self, SNAPSHOT_CHUNK_BYTES).for_each(|chunk| crc.update(&chunk));
-        let mut digests = Digests { header: crc.finalize(), slots: vec![0; usize::from(SLOTS)] };
+        let header = crc.finalize();
         let slots: Vec<Slot> = self.slots.tables().map(|(slot, _)| slot).collect();
         let mut value = Vec::new();
         for (slot, table) in slots.into_iter().zip(self.slots.into_tables()) {
@@ -147,16 +154,22 @@ impl FrozenMap {
                     crc.update(&value);
                 }
             }
-            digests.slots[usize::from(slot)] = crc.finalize();
+            visit(slot, crc.finalize());
         }
-        digests
+        header
     }
 
     /// Returns the [`Digests`] as one number.
     pub fn digest(self) -> u64 {
-        let Digests { header, slots } = self.digests();
-        let bytes: Vec<u8> = slots.into_iter().flat_map(u32::to_le_bytes).collect();
-        u64::from(header) << 32 | u64::from(crc32fast::hash(&bytes))
+        let mut slots = crc32fast::Hasher::new();
+        let header = self.checksums(|slot, checksum| {
+            // An empty table equals a missing one.
+            if checksum != 0 {
+                slots.update(&slot.to_le_bytes());
+                slots.update(&checksum.to_le_bytes());
+            }
+        });
+        u64::from(header) << 32 | u64::from(slots.finalize())
     }
 }
 
