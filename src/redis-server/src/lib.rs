@@ -47,6 +47,7 @@ mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use blocking::BlockedQueues;
 use client_registry::Clients;
@@ -105,6 +106,7 @@ impl Resp {
         let shared = Arc::new_cyclic(|this| RespShared {
             this: this.clone(),
             latency_spikes: LatencySpikes::new(config.slow_log),
+            tracker: Arc::new(Tracker::new(&memory, Duration::from_millis(config.tracking_timeout))),
             starting,
             config,
             metrics: RespMetrics::default(),
@@ -117,7 +119,6 @@ impl Resp {
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),
             delayed_messages: parking_lot::Mutex::default(),
-            tracker: Arc::new(Tracker::new(&memory)),
             started_at: Instant::now(),
             run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),
         });

@@ -122,9 +122,7 @@ pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 /// Keyspace notifications do not pause for a subscriber whose socket has been full for this long. Linux reports a socket
 /// as writable only when a third of its send buffer is free, so the client may have to read over 1 MiB in this time.
 pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after a write within which a tracking client receives the invalidation or is disconnected.
-pub const TRACKING_WITHIN: Duration = Duration::from_secs(1);
-/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards [`TRACKING_WITHIN`].
+/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards its timeout.
 pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(50);
 /// How often a node checks for tracking clients whose invalidations are overdue.
 pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -168,6 +168,9 @@ pub struct Config {
     pub verify_interval: u64,
     /// How long a client's request may take, in ms, unless it states its own timeout.
     pub request_timeout: u64,
+    /// The time after a write within which a tracking client receives the invalidation or is disconnected, in ms.
+    /// The book promises the default, so there is no flag. Tests on a busy machine need more.
+    pub tracking_timeout: u64,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -247,6 +250,7 @@ impl Default for Config {
             snapshot_rate: 1 << 30,
             verify_interval: 86_400_000,
             request_timeout: REQUEST_TIMEOUT_DEFAULT.as_millis() as u64,
+            tracking_timeout: 1000,
             heartbeat: 50,
             election_min: 250,
             election_max: 500,

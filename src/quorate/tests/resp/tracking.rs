@@ -88,7 +88,7 @@ async fn own_writes_invalidate_unless_noloop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tracking_clients_are_disconnected_when_quorum_is_lost() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::of_with(3, |config| config.tracking_timeout = 5000).await;
     let mut reader = tracking(&cluster, 0, "").await;
     reader.call("get a").await;
     for server in cluster.servers.drain(1..) {

@@ -55,6 +55,7 @@ pub(crate) fn fresh_config(id: u64) -> Config {
         resp_cluster,
         log_segment: LOG_SEGMENT_BYTES,
         request_timeout: REQUEST_TIMEOUT_MS,
+        tracking_timeout: REQUEST_TIMEOUT_MS,
         // Leaders stay where a test puts them.
         rebalance: false,
         ..Config::default()

@@ -50,7 +50,7 @@ use crate::large_reply::LargeReply;
 use crate::limits::{
     RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
     RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES,
-    RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
+    RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX,
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ListenerKind, Session};
@@ -470,7 +470,8 @@ impl Connection {
     fn send(&mut self) -> Result<(), CloseReason> {
         // Invalidation messages queue behind unread replies, so a tracking client gets a shorter write
         // timeout.
-        let stall_max = if self.session.tracking.is_some() { TRACKING_WITHIN } else { RESP_STALL_MAX };
+        let stall_max =
+            if self.session.tracking.is_some() { self.shared.tracker.timeout } else { RESP_STALL_MAX };
         // The replies of an evicted client may be incomplete.
         if !self.session.reserve_output(self.output.len()) {
             return Err(CloseReason::Evicted);

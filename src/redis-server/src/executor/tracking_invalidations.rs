@@ -9,7 +9,6 @@ use quorate_cluster::ClusterNode;
 use tokio::time::Instant;
 
 use crate::RespShared;
-use crate::limits::TRACKING_WITHIN;
 use crate::pubsub::PushMessage;
 use crate::session::Session;
 
@@ -24,7 +23,7 @@ pub(super) async fn write_invalidations(
     let Some(tracking) = &mut session.tracking else { return };
     let is_redirected = tracking.redirect.is_some();
     if let Some(groups) = tracking.written_groups(node) {
-        let deadline = Instant::now() + TRACKING_WITHIN;
+        let deadline = Instant::now() + shared.tracker.timeout;
         let fetched = groups.into_iter().map(|group| shared.tracker.catch_up(node, group, deadline));
         let is_complete = join_all(fetched).await.into_iter().all(|is_complete| is_complete);
         let replies_end = out.len();

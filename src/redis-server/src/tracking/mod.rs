@@ -1,7 +1,7 @@
 //! The server side of client-side caching (`CLIENT TRACKING`): records which clients of this node cache which
 //! keys, and sends them invalidations.
 //!
-//! A tracking client receives an invalidation within `TRACKING_WITHIN` of a change, or is disconnected.
+//! A tracking client receives an invalidation within [`Tracker::timeout`] of a change, or is disconnected.
 //! Writes never wait for this. While any client tracks keys, one task consumes the change feed of all groups
 //! ([`quorate_node::Watches::watch`]).
 //!
@@ -18,6 +18,7 @@ mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use as_of::AsOf;
 use bytes::Bytes;
@@ -38,7 +39,6 @@ use tokio::time::{Instant, timeout};
 use crate::client_registry::RespClient;
 use crate::limits::{
     TRACKED_KEYS_MAX, TRACKING_CHECK_INTERVAL, TRACKING_CONFIRMED_EVERY, TRACKING_MEMORY_DIVISOR,
-    TRACKING_WITHIN,
 };
 use crate::pubsub::{Mailbox, PushMessage};
 
@@ -90,6 +90,8 @@ type InvalidatedKeys = Vec<((LogPosition, u64, usize), Vec<Bytes>)>;
 /// databases are not distinguished.
 #[derive(Debug)]
 pub(crate) struct Tracker {
+    /// The time after a write within which a client receives the invalidation or is disconnected.
+    pub(crate) timeout: Duration,
     state: Mutex<TrackerState>,
     /// When the change feed last confirmed that all changes had been delivered. `None` while the feed task is
     /// not running.
@@ -109,7 +111,7 @@ struct TrackerState {
 }
 
 impl Tracker {
-    pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
+    pub(crate) fn new(memory: &Arc<ClientMemory>, timeout: Duration) -> Self {
         let state = TrackerState {
             memory: memory.clone(),
             cursor: WatchCursor::default(),
@@ -119,7 +121,7 @@ impl Tracker {
             broadcast_clients: BTreeSet::new(),
             keys: TrackedKeys::new(memory.shared_account().buffer()),
         };
-        Self { state: Mutex::new(state), confirmed: watch::Sender::new(None) }
+        Self { timeout, state: Mutex::new(state), confirmed: watch::Sender::new(None) }
     }
 
     /// Registers a client, starting the change feed task if needed. Waits until the feed is current, so that
@@ -135,7 +137,7 @@ impl Tracker {
                 task::spawn(node.task_monitor().essential("client tracking", follow));
             }
             // A client registered before the feed is confirmed would be disconnected immediately.
-            let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at.elapsed() < TRACKING_WITHIN / 2);
+            let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at.elapsed() < self.timeout / 2);
             let is_confirmed = confirmed.wait_for(is_fresh).await.is_ok();
             let mut state = self.state.lock();
             if is_confirmed && state.is_feed_running {
@@ -280,7 +282,7 @@ impl Tracker {
                     self.confirmed.send_replace(None);
                     return;
                 }
-                state.disconnect_late_clients(*self.confirmed.borrow());
+                state.disconnect_late_clients(*self.confirmed.borrow(), self.timeout);
             }
         }
     }
@@ -391,10 +393,10 @@ impl TrackerState {
 
     /// Disconnects the clients whose invalidations are overdue, or all clients if the change feed is not
     /// confirmed to be current.
-    fn disconnect_late_clients(&mut self, confirmed: Option<Instant>) {
-        let is_unsure = confirmed.is_none_or(|at| at.elapsed() > TRACKING_WITHIN);
+    fn disconnect_late_clients(&mut self, confirmed: Option<Instant>, timeout: Duration) {
+        let is_unsure = confirmed.is_none_or(|at| at.elapsed() > timeout);
         for client in self.clients.values() {
-            if is_unsure || client.mailbox.stalled_for() > TRACKING_WITHIN {
+            if is_unsure || client.mailbox.stalled_for() > timeout {
                 client.mailbox.client.close();
                 if let Some(redirect) = &client.redirect {
                     redirect.close();
@@ -444,7 +446,8 @@ mod tests {
                 &RespClient::for_test(),
                 crate::session::ListenerKind::Standalone,
             );
-            let (tracker, mailbox) = (Tracker::new(&Arc::default()), subscriptions.mailbox().clone());
+            let tracker = Tracker::new(&Arc::default(), Duration::from_secs(1));
+            let mailbox = subscriptions.mailbox().clone();
             let client = TrackingClient { mailbox, redirect: None, prefixes };
             tracker.state.lock().add(client);
             Self(tracker, subscriptions)
