@@ -14,7 +14,7 @@ use quorate_node::deadline::left;
 use quorate_node::errors::nothing_written;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
 use quorate_node::metadata::META_GROUP;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::rpc;
 use quorate_node::storage::Storage;
 use quorate_util::outcome::Outcome;

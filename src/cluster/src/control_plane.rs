@@ -11,7 +11,7 @@ use quorate_common::api_types::NodeSpec;
 use quorate_node::Node;
 use quorate_node::deadline::deadline_in;
 use quorate_node::meta_group::store::MetadataStore;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_base::GroupId;
 use quorate_node::meta_group::store::MetadataStore;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 
 use crate::admin::AdminClient;

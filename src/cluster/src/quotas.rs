@@ -8,7 +8,7 @@ use quorate_group::{FrequencyChunk, Group};
 use quorate_node::Node;
 use quorate_node::memory_shares::Shares;
 use quorate_node::meta_group::store::MetadataStore;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use tokio::time::timeout;
 

@@ -14,7 +14,7 @@ use quorate_common::error::Result;
 use quorate_net::transport::PeerState;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, RespBridge};
 use serde::{Deserialize, Serialize};

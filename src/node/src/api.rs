@@ -20,17 +20,17 @@ use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
 use quorate_net::tls::Security;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Invalidation, Reply};
-use quorate_state::map::{CopiedKey, Lookup, ValuePart};
+use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
 use tokio::time::Instant;
 
 use crate::meta_group::store::MetadataStore;
 use crate::read_through::Loaders;
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{
-    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node,
-    NodeInner, Order, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts, UserSettings,
-    Users, Watches, WriteOk,
+    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, MemoryCharge, Mirror,
+    Namespaces, Node, NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage,
+    Scope, Scripts, UserSettings, Users, Watches, WriteOk,
 };
 
 impl Node {
@@ -258,6 +258,39 @@ impl Node {
         }
         let found = self.inner.requests.read_consistent(reads, deadline).await;
         self.count_reads(reads, found)
+    }
+
+    /// Returns a key's entry in this node's replica, if it is a collection of at least this version. It may be stale.
+    /// This takes constant time, because the elements are shared.
+    pub fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
+        self.inner.requests.views.local_collection(key, version)
+    }
+
+    /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key has changed
+    /// and is no longer a collection. Progress extends the deadline. Also returns the charge for a copy from another
+    /// node, which the caller keeps for as long as the entry.
+    pub async fn fetch_collection(
+        &self,
+        key: &Key,
+        version: u64,
+        mut deadline: Instant,
+    ) -> Result<(Option<Entry>, MemoryCharge)> {
+        let requests = &self.inner.requests;
+        let mut fetched = None;
+        let entry = requests.views.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
+        let mut charge = requests.router.storage.memory_charge();
+        if let Some(fetched) = &mut fetched {
+            std::mem::swap(&mut charge, &mut fetched.charge);
+        }
+        Ok((entry, charge))
+    }
+
+    /// Returns a reader for the reply if `found` is the result of a heavy range read.
+    ///
+    /// # Errors
+    /// If the node has too many frozen views.
+    pub fn range_reader(&self, found: &ReadOk) -> Result<Option<RangeReader>> {
+        self.inner.requests.views.range_reader(found)
     }
 
     /// Returns whether all the conditions are true at a single, current point in time.

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::rpc;
 use crate::storage::Storage;
 

@@ -26,3 +26,8 @@ pub(crate) fn no_key() -> Error {
 pub fn invalid_value(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::InvalidValue, detail)
 }
+
+pub(crate) fn contention_timeout() -> Error {
+    let detail = "other transactions changed or locked the keys until the deadline; try again";
+    Error::not_applied(ErrorKind::Timeout, detail)
+}

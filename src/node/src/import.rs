@@ -15,12 +15,12 @@ use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply
 use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::{Instant, sleep};
 
+use crate::errors::contention_timeout;
 use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
-use crate::routing::Requests;
-use crate::routing::router::{moving, should_reroute};
-use crate::routing::staging::rejected;
-use crate::txn::contention_timeout;
+use crate::requests::Requests;
+use crate::routing::{moving, should_reroute};
+use crate::writes::staging::rejected;
 use crate::{Consistency, Read};
 
 /// The result of an import. Entries that had already expired are not counted.

@@ -4,7 +4,10 @@
 //! |---|---|---|
 //! | Data | `metadata`, `slot_ring`, `rpc` | Nothing: types and pure functions |
 //! | Storage | `storage` | Local replicas, the disk and snapshots |
-//! | Requests | `routing`, `txn` | The routing of reads and writes, and cross-group transactions |
+//! | Routing | `routing` | The slot table and the leaders |
+//! | Reads and writes | `reads`, `writes` | The batches and proposals of single groups |
+//! | Transactions | `txn` | Cross-group commits and latches |
+//! | Requests | `requests` | Nothing: it divides pipelines among the layers above in this table |
 //! | Features | `meta_group`, `watch`, `locks`, `read_through`, `mirror` and others | The state of one feature each |
 //!
 //! Reads and writes are methods of [`Node`]. It hands out the other components, as in `node.namespaces().list(deadline)`.
@@ -38,7 +41,9 @@ mod metrics;
 mod mirror;
 mod peer_requests;
 mod read_through;
+pub mod reads;
 pub mod request_types;
+pub mod requests;
 mod resp_bridge;
 pub mod routing;
 pub mod rpc;
@@ -46,6 +51,7 @@ pub mod slot_ring;
 pub mod storage;
 pub mod txn;
 pub mod watch;
+pub mod writes;
 
 use std::fmt;
 use std::sync::Arc;
@@ -75,19 +81,19 @@ use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
 use read_through::Loaders;
 pub use read_through::{LoadedKey, ReadThrough};
+pub use reads::heavy_read::RangeReader;
+pub use reads::{KeyCount, Scan, ScanPage, Scope};
 pub use request_types::{Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
+use requests::Requests;
 pub use resp_bridge::{
     ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands, RespBridge,
 };
-use routing::Requests;
-pub use routing::heavy_read::RangeReader;
-pub use routing::latch::Latches;
-pub use routing::{KeyCount, Scan, ScanPage, Scope};
 use storage::Storage;
 pub use storage::identity::stored_node;
 pub use storage::{MemoryCharge, MemoryUsage};
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
+pub use txn::latch::Latches;
 pub use txn::optimistic::OptimisticTxn;
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches};
 

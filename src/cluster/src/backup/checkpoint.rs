@@ -7,7 +7,7 @@ use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::slot::Slot;
 use quorate_group::{HotKeys, wire};
-use quorate_node::routing::view_reader::malformed_piece;
+use quorate_node::reads::view_reader::malformed_piece;
 use quorate_node::storage::{Frozen, FrozenView, Purpose};
 use quorate_state::backup::{BackupPage, PageWriter};
 use quorate_state::map::{Position, SlotSpan, TtlMap};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_node::metadata::META_GROUP;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use tokio::time::{Instant, sleep};
 

@@ -15,7 +15,7 @@ use quorate_group::KeyAccesses;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::namespaces::display_name;
 use quorate_node::metadata::ClusterMetadata;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_state::map::{KeySummary, Position};
 use serde::{Deserialize, Serialize};

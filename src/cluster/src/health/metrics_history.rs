@@ -14,7 +14,7 @@ use quorate_common::api_types::{HistoryView, PeriodView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::error::Result;
 use quorate_common::metrics::REQUEST_BUCKETS_US;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, cpu_seconds};
 use quorate_util::clock::wall_ms;

@@ -13,7 +13,7 @@ use quorate_group::Group;
 use quorate_node::errors::conflict;
 use quorate_node::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL};
 use quorate_node::metadata::META_GROUP;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use tokio::time::Instant;
 

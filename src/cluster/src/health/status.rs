@@ -19,7 +19,7 @@ use quorate_net::tls::Security;
 use quorate_net::transport::{Health, PeerLink, PeerState, Route};
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_util::clock;
 use tokio::time::Instant;

@@ -22,7 +22,7 @@ use quorate_common::config::Consistency;
 use quorate_group::{Group, GroupQuery};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::rpc::GroupRead;
 use quorate_node::storage::Storage;
 use quorate_state::command::SkipVersions;

@@ -18,8 +18,8 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
 use quorate_node::errors::{conflict, nothing_written};
 use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
-use quorate_node::routing::Requests;
-use quorate_node::txn::resolver::DecidedTxn;
+use quorate_node::requests::Requests;
+use quorate_node::writes::DecidedTxn;
 use quorate_state::command::{
     AcquireSlots, Command, Content, CopySlots, Rejection, ReleaseSlots, Reply, TxnId,
 };

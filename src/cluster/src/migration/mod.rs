@@ -22,7 +22,7 @@ use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::ClusterMetadata;
-use quorate_node::routing::Requests;
+use quorate_node::requests::Requests;
 use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::Storage;
 use quorate_state::command::Condition;

@@ -22,7 +22,8 @@ use crate::meta_group::functions::Functions;
 use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::meta_group::users::Users;
 use crate::metadata::ClusterMetadata;
-use crate::routing::{KeyCount, Requests};
+use crate::reads::KeyCount;
+use crate::requests::Requests;
 
 const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
 

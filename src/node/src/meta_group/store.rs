@@ -17,7 +17,7 @@ use crate::errors::nothing_written;
 use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
 use crate::metadata::local_copy::MetadataReceiver;
 use crate::metadata::{ClusterMetadata, META_GROUP};
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
 

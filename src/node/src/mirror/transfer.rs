@@ -30,9 +30,9 @@ use super::{
     in_namespace, malformed, no_result, read_states,
 };
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT};
-use crate::routing::Requests;
-use crate::routing::router::{Attempt, attempt_of};
-use crate::routing::view_reader::ViewReader;
+use crate::reads::view_reader::ViewReader;
+use crate::requests::Requests;
+use crate::routing::{Attempt, attempt_of};
 use crate::rpc::{Declined, Forwarded, GroupRead};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
 use crate::{ReadOk, rpc};

@@ -24,7 +24,7 @@ use crate::limits::{
     BROADCAST_BACKLOG_BYTES_MAX, BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE,
     REQUEST_TIMEOUT_DEFAULT,
 };
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::rpc;
 
 /// The memory of a queued message in addition to its body, in bytes.

@@ -19,7 +19,7 @@ use quorate_net::transport::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 
 use crate::limits::{LEADER_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::rpc;
 
 /// Commands that a client sent over HTTP.

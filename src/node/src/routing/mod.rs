@@ -1,80 +1,296 @@
-//! Routes writes to the leader of their group, which may be this node or another one, and reads to the local replica
-//! or else to the leader.
+//! Routes a request to the local or remote replica that can serve it.
+//!
+//! A request is retried here only while it is certain that it was not proposed. One that is not proposed before
+//! its deadline fails with `no-leader`, not applied. The writer handles the writes whose outcome is unknown.
 
-mod admission;
-pub(crate) mod fetch;
-mod flush;
-mod follower_read;
-mod group_commit;
-mod group_read;
-mod group_times;
-pub(crate) mod heavy_read;
-mod keyspace;
-pub(crate) mod large_command;
-pub(crate) mod latch;
 mod leader_cache;
-mod pipeline;
-pub(crate) mod proposal;
-mod read;
-mod read_pipeline;
-pub(crate) mod router;
-pub(crate) mod staging;
-mod stale_read;
-pub mod view_reader;
-mod write;
-mod write_batch;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use tokio::sync::mpsc;
+use quorate_base::key::Key;
+use quorate_base::slot::Slot;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
+use quorate_group::Group;
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use tokio::time::{Instant, timeout};
 
-use crate::limits::TXN_DECISIONS_QUEUED_MAX;
-use crate::metrics::OperationMetrics;
+use self::leader_cache::LeaderCache;
+use crate::deadline::left;
+use crate::errors::no_key;
+use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE};
+use crate::metadata::local_copy::LocalMetadata;
+use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
-use crate::txn::Coordinator;
-use crate::txn::resolver::Resolver;
 
-pub use group_read::Reader;
-pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
-pub use router::Router;
-pub use view_reader::Views;
-pub use write_batch::Writer;
-
-/// Executes requests for keys in any groups. Each of its parts owns its state, and uses only the parts before it.
-pub struct Requests {
-    /// The slot table and the leaders.
-    pub router: Arc<Router>,
-    /// Reads.
-    pub reader: Arc<Reader>,
-    /// Frozen views.
-    pub views: Arc<Views>,
-    /// Writes within one group.
-    pub writer: Arc<Writer>,
-    /// The clean-up of transactions.
-    pub resolver: Arc<Resolver>,
-    /// Cross-group commits.
-    pub coordinator: Arc<Coordinator>,
-    /// The counts and latencies of reads and writes.
-    pub operations: OperationMetrics,
+/// The result of one attempt to execute a request.
+pub enum Attempt<T> {
+    /// The request was executed or failed permanently.
+    Finished(Result<T>),
+    /// The request was not proposed because the node is not the leader. Contains its leader hint.
+    Redirect(Option<NodeId>),
+    /// The request is safe to retry: the node was unreachable, or a read got no usable response. Contains the
+    /// reason.
+    Unavailable(String),
 }
 
-impl Requests {
-    pub(crate) fn new(storage: Arc<Storage>) -> Arc<Self> {
-        let router = Arc::new(Router::new(storage));
-        let reader = Arc::new(Reader::new(router.clone()));
-        let views = Arc::new(Views { router: router.clone() });
-        let decisions = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
-        let writer = Writer::new(router.clone(), decisions.0.clone());
-        let resolver = Arc::new(Resolver::new(writer.clone(), decisions));
-        let coordinator = Arc::new(Coordinator::new(reader.clone(), writer.clone(), resolver.clone()));
-        Arc::new(Self {
-            router,
-            reader,
-            views,
-            writer,
-            resolver,
-            coordinator,
-            operations: OperationMetrics::default(),
-        })
+impl<T> Attempt<T> {
+    /// Continues with the result of an attempt that has succeeded.
+    pub(crate) fn and_then<U>(self, next: impl FnOnce(T) -> Result<U>) -> Attempt<U> {
+        match self {
+            Self::Finished(result) => Attempt::Finished(result.and_then(next)),
+            Self::Redirect(leader) => Attempt::Redirect(leader),
+            Self::Unavailable(reason) => Attempt::Unavailable(reason),
+        }
     }
+}
+
+/// Knows which group owns a slot, and which node leads a group.
+pub struct Router {
+    pub(crate) id: NodeId,
+    /// The replicas of this node.
+    pub storage: Arc<Storage>,
+    pub(crate) metadata: LocalMetadata,
+    leaders: LeaderCache,
+}
+
+impl Router {
+    pub(crate) fn new(storage: Arc<Storage>) -> Self {
+        Self { id: storage.id, storage, metadata: LocalMetadata::default(), leaders: LeaderCache::default() }
+    }
+
+    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
+    pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
+        timeout + REQUEST_ROUND_TRIPS * self.storage.transport.longest_round_trip()
+    }
+
+    pub(crate) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
+        self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
+    }
+
+    pub(crate) fn is_removed(&self, group: GroupId) -> bool {
+        self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
+    }
+
+    /// Retries at the probable leader until an attempt finishes or the deadline passes.
+    pub(crate) async fn until_done<T, F: Future<Output = Attempt<T>> + Send>(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+        attempt: impl Fn(NodeId) -> F,
+    ) -> Result<T> {
+        let mut tried = 0;
+        loop {
+            if self.is_removed(group) {
+                return Err(
+                    Error::not_applied(ErrorKind::Moving, format!("group {group} was removed")).group(group)
+                );
+            }
+            let last_seen;
+            let led_by = self.storage.replicas.get(group).and_then(|replica| replica.status().last_leader());
+            match self.target(group, tried) {
+                Some(node) => match attempt(node).await {
+                    Attempt::Finished(result) => return result,
+                    Attempt::Redirect(hint) => {
+                        self.cache_leader(group, hint.filter(|&hint| hint != node));
+                        last_seen = format!("node {node} is not the leader");
+                    }
+                    Attempt::Unavailable(why) => {
+                        self.cache_leader(group, None);
+                        last_seen = format!("node {node}: {why}");
+                    }
+                },
+                None => last_seen = "no leader is known".to_owned(),
+            }
+            tried += 1;
+            if Instant::now() + ROUTE_PAUSE >= deadline {
+                return Err(no_leader(group, &last_seen));
+            }
+            // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
+            if tried > 2 || self.living_leader(group).is_none() {
+                self.pause_for_leader(group, led_by).await;
+            }
+        }
+    }
+
+    /// Waits briefly, or until the local replica learns of a leader other than `before`.
+    async fn pause_for_leader(&self, group: GroupId, before: Option<NodeId>) {
+        let pause = tokio::time::sleep(ROUTE_PAUSE);
+        match self.storage.replicas.get(group) {
+            Some(replica) => tokio::select! {
+                () = pause => {}
+                () = replica.status().await_other_leader(before) => {}
+            },
+            None => pause.await,
+        }
+    }
+
+    /// Returns the node to try: the probable leader, or else the replicas in rotation. Returns `None` if the
+    /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
+    /// one.
+    fn target(&self, group: GroupId, tried: usize) -> Option<NodeId> {
+        let has_leader =
+            || self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some());
+        self.presumed_leader(group)
+            .or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
+    }
+
+    /// Returns another node that may hold the group or know its leader, a different one for each attempt.
+    fn nth_replica(&self, group: GroupId, tried: usize) -> Option<NodeId> {
+        let nodes: Vec<NodeId> = match (self.metadata(), group) {
+            (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect(),
+            (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
+            (None, _) => {
+                self.storage.identity.lock().identity.cluster.as_ref()?.peers.keys().copied().collect()
+            }
+        };
+        let is_candidate = |node: &NodeId| *node != self.id && !self.is_unresponsive(*node);
+        let others: Vec<NodeId> = nodes.into_iter().filter(is_candidate).collect();
+        others.get(tried % others.len().max(1)).copied()
+    }
+
+    /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
+    pub(crate) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
+        if !replica.leads() {
+            return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));
+        }
+        self.check_log(replica.id())
+    }
+
+    /// Rejects all requests once the log has failed, while the node steps down and stops.
+    pub(crate) fn check_log(&self, group: GroupId) -> Result<(), Declined> {
+        if !self.storage.log_failed.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let detail = format!("node {} cannot write its log any more and is stopping", self.id);
+        Err(Declined::Error(Error::not_applied(ErrorKind::NotReady, detail).group(group)))
+    }
+
+    /// Returns the local copy of the cluster metadata, or `None` before the first one arrives.
+    pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.metadata.get()
+    }
+
+    /// Waits up to [`ROUTE_PAUSE`] for a newer slot table, after a request was misrouted.
+    pub(crate) async fn await_table(&self) {
+        let mut metadata = self.metadata.subscribe();
+        // Even after a timeout, the retry may reach the new owner.
+        let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
+    }
+
+    /// Like [`Self::metadata`], but fails with `not-ready` if there is none.
+    pub fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
+        self.metadata().ok_or_else(|| self.no_metadata())
+    }
+
+    pub(crate) fn no_metadata(&self) -> Error {
+        Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
+    }
+
+    /// Returns the group that owns a slot according to the local slot table, or fails with `not-ready`.
+    pub fn group_of(&self, slot: Slot) -> Result<GroupId> {
+        self.with_metadata(|metadata| owner_of(metadata, slot))
+    }
+
+    pub(crate) fn with_metadata<T>(&self, look_up: impl FnOnce(&ClusterMetadata) -> Result<T>) -> Result<T> {
+        self.metadata.with(look_up).unwrap_or_else(|| Err(self.no_metadata()))
+    }
+
+    /// Returns the group of these slots, or `None` if they are in several groups.
+    pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
+        self.with_metadata(|metadata| common_group(metadata, slots))
+    }
+
+    /// Returns whether all these keys are known to be in one group.
+    pub(crate) fn is_one_group<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> bool {
+        matches!(self.group_of_keys(keys.map(Key::slot)), Ok(Some(_)))
+    }
+
+    /// Waits briefly for a group's slot migration to finish.
+    pub(crate) async fn await_move(&self, group: GroupId, deadline: Instant) -> Result<()> {
+        if let Some(error) = moving(group, deadline) {
+            return Err(error);
+        }
+        self.await_table().await;
+        Ok(())
+    }
+}
+
+pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
+    match response {
+        Ok(value) => Attempt::Finished(Ok(value)),
+        Err(Declined::NotLeader(hint)) => Attempt::Redirect(hint),
+        Err(Declined::Error(error)) => Attempt::Finished(Err(error)),
+    }
+}
+
+pub(crate) fn record_forwarded(started: Instant) {
+    trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
+}
+
+/// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would otherwise
+/// have to report an unknown outcome.
+pub(crate) fn wait_deadline(deadline: Instant) -> Instant {
+    deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
+}
+
+pub(crate) fn too_large(group: GroupId, bytes: usize) -> Error {
+    let detail =
+        format!("the write has {bytes} bytes in one group, and the limit is {PROPOSAL_BYTES_MAX}; split it");
+    Error::not_applied(ErrorKind::TooLarge, detail).group(group)
+}
+
+pub(crate) fn queue_full(group: GroupId) -> Error {
+    Error::not_applied(ErrorKind::QueueFull, format!("too many requests are queued for group {group}"))
+        .group(group)
+        .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
+}
+
+fn no_leader(group: GroupId, last_seen: &str) -> Error {
+    Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no reachable leader: {last_seen}"))
+        .group(group)
+        .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
+}
+
+/// Returns the error for commands that were proposed but timed out or lost their leader.
+pub(crate) fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
+    let kind = if Instant::now() >= deadline { ErrorKind::Timeout } else { ErrorKind::NoLeader };
+    Error::unknown(kind, format!("group {group} may or may not have applied this write: {why}"))
+        .group(group)
+        .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
+}
+
+/// Returns a `moving` error if there is no time left to retry a misrouted request, or else `None`.
+pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
+    let detail = format!("the key's slot is migrating to or from group {group}; try again");
+    let error = Error::not_applied(ErrorKind::Moving, detail).group(group);
+    (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
+}
+
+pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {
+    error.kind == ErrorKind::Moving && Instant::now() + ROUTE_PAUSE < deadline
+}
+
+pub(crate) fn owner_of(metadata: &ClusterMetadata, slot: Slot) -> Result<GroupId> {
+    metadata
+        .group_of(slot)
+        .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group")))
+}
+
+pub(crate) fn common_group(
+    metadata: &ClusterMetadata,
+    slots: impl Iterator<Item = Slot>,
+) -> Result<Option<GroupId>> {
+    let mut groups = slots.map(|slot| owner_of(metadata, slot));
+    let group = groups.next().ok_or_else(no_key)??;
+    for other in groups {
+        if other? != group {
+            return Ok(None);
+        }
+    }
+    Ok(Some(group))
 }

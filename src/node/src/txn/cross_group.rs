@@ -19,9 +19,9 @@ use super::optimistic::OptimisticTxn;
 use super::prepares::{Locking, Prepares};
 use super::{Attempt, CommitOptions, GroupShare, contention_timeout, not_applied};
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
-use crate::routing::Requests;
-use crate::routing::fetch::Fetched;
-use crate::routing::router::should_reroute;
+use crate::reads::fetch::Fetched;
+use crate::requests::Requests;
+use crate::routing::should_reroute;
 use crate::{Delegation, Latches, Node, Read, ReadOk, WriteOk};
 
 impl Node {

@@ -10,7 +10,7 @@ use quorate_state::command::{ProposalTag, Replies, Reply};
 use tokio::time::Instant;
 
 use crate::Node;
-use crate::routing::proposal::PendingProposal;
+use crate::writes::proposal::PendingProposal;
 
 /// A proposal of this node that another node may commit. The group keeps its result until this is dropped.
 #[derive(Debug)]

@@ -16,7 +16,8 @@ use quorate_util::random;
 use tokio::time::Instant;
 
 use super::heartbeat::HeartbeatSender;
-use super::resolver::{DecidedTxn, Resolver};
+use super::resolver::Resolver;
+use crate::writes::DecidedTxn;
 use crate::{Consistency, Latches, Node, ReadOk};
 
 /// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when it is dropped.

@@ -8,11 +8,11 @@
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
 //! resolve the transaction themselves.
 
-pub(crate) mod consistent_read;
 mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
+pub(crate) mod latch;
 pub(crate) mod optimistic;
 pub(crate) mod pipeline;
 mod prepares;
@@ -42,11 +42,13 @@ use staged_writes::has_staged_value;
 use tokio::time::Instant;
 
 use crate::WriteOk;
-use crate::errors::{no_key, nothing_written};
-use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, TXN_LARGE_BYTES};
-use crate::routing::large_command::unstaged_bytes_max;
-use crate::routing::{Reader, Router, Writer};
+use crate::errors::{contention_timeout, no_key, nothing_written};
+use crate::limits::{ROUTE_PAUSE, TXN_LARGE_BYTES};
+use crate::reads::Reader;
+use crate::routing::Router;
 use crate::rpc::GroupRead;
+use crate::writes::Writer;
+use crate::writes::large_command::unstaged_bytes_max;
 
 /// One group's share of a transaction: the conditions and commands on its keys.
 #[derive(Debug, Clone, Default)]
@@ -248,11 +250,6 @@ impl Coordinator {
     }
 }
 
-/// Returns the deadline of a large request that has just completed a step.
-pub(crate) fn after_progress(deadline: Instant) -> Instant {
-    deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT)
-}
-
 fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
         // The attempt was aborted, so the client may retry at once. The cluster need not be down.
@@ -277,9 +274,4 @@ fn merge_replies(
     }
     all.sort_by_key(|(index, _)| *index);
     WriteOk { group, time_ms, reply: Reply::Many(all.into_iter().map(|(_, reply)| reply).collect()) }
-}
-
-pub(crate) fn contention_timeout() -> Error {
-    let detail = "other transactions changed or locked the keys until the deadline; try again";
-    Error::not_applied(ErrorKind::Timeout, detail)
 }

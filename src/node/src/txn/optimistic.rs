@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::contention_timeout;
 use super::staged_writes::StagedWrites;
 use crate::limits::EXTENDED_ATTEMPTS_MAX;
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::{Latches, Node, Read, ReadOk, WriteOk};
 
 /// What an optimistic transaction keeps from one attempt to the next.

@@ -12,11 +12,11 @@ use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::heartbeat::HeartbeatSender;
-use super::resolver::DecidedTxn;
-use super::{Attempt, Coordinator, GroupShare, after_progress, not_applied};
+use super::{Attempt, Coordinator, GroupShare, not_applied};
 use crate::WriteOk;
-use crate::deadline::left;
+use crate::deadline::{after_progress, left};
 use crate::limits::{TXN_OVERDUE, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX, TXN_WAIT_PER_DELAY};
+use crate::writes::DecidedTxn;
 
 /// How the prepares of an attempt treat keys that others hold.
 #[derive(Debug, Clone, Copy)]

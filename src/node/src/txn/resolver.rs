@@ -24,18 +24,8 @@ use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
 };
-use crate::routing::{Router, Writer};
-
-/// A transaction whose decision is known.
-#[derive(Debug, Clone)]
-pub struct DecidedTxn {
-    /// The id of the transaction.
-    pub id: TxnId,
-    /// Whether it commits or aborts.
-    pub commits: bool,
-    /// The groups that may have locked keys. After a commit, these are all participants.
-    pub groups: Vec<GroupId>,
-}
+use crate::routing::Router;
+use crate::writes::{DecidedTxn, Writer};
 
 /// Brings every transaction that has prepared to its end.
 pub struct Resolver {

@@ -10,9 +10,9 @@ use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
-use crate::routing::Writer;
-use crate::routing::large_command::unstaged_bytes_max;
-use crate::routing::staging::Staged;
+use crate::writes::Writer;
+use crate::writes::large_command::unstaged_bytes_max;
+use crate::writes::staging::Staged;
 
 /// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not written.
 #[derive(Debug, Default)]

@@ -20,8 +20,8 @@ use crate::limits::{
     KEY_EVENTS_PAUSE_MAX, KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX,
 };
 use crate::metadata::ClusterMetadata;
+use crate::requests::Requests;
 use crate::resp_bridge::RespBridge;
-use crate::routing::Requests;
 use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, RedisCommands};
 
 /// The number of the last notification of a log entry, so that a follower knows it without building the others.

@@ -18,7 +18,7 @@ use quorate_state::map::{ChangeKind, ChangeRecord, Revision};
 use tokio::time::Instant;
 
 use super::WatchCursor;
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::rpc::GroupRead;
 
 /// A change, with its group and position.

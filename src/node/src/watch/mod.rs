@@ -30,7 +30,7 @@ use quorate_state::map::{ChangeKind, ChangeRecord, Entry, ValuePart};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
-use crate::routing::Requests;
+use crate::requests::Requests;
 use crate::{Read, ReadOk};
 
 /// The keys to watch, and delivery options.

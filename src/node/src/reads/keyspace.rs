@@ -240,7 +240,7 @@ impl Reader {
         }
     }
 
-    pub(super) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
+    pub(crate) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
         let metadata = self.router.require_metadata().map_err(Error::without_outcome)?;
         let matters = range.scope == Scope::LedHere;
         let led = metadata
@@ -265,7 +265,7 @@ pub(crate) struct QueryRange {
 }
 
 impl QueryRange {
-    pub(super) fn all(scope: Scope) -> Self {
+    pub(crate) fn all(scope: Scope) -> Self {
         Self { scope, from: 0, slots: SLOTS.into(), groups_max: usize::MAX }
     }
 }

@@ -18,13 +18,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Views;
-use super::router::{Attempt, should_reroute};
 use super::view_reader::{ViewReader, ViewRequest};
-use crate::Node;
+use crate::deadline::after_progress;
 use crate::limits::{FETCH_REPLICA_POLL, FETCH_REPLICA_WAIT_MAX, READ_ATTEMPT_MAX};
+use crate::routing::{Attempt, should_reroute};
 use crate::rpc::{Declined, Forwarded};
 use crate::storage::{Frozen, FrozenView, FrozenViews, MemoryCharge, Purpose};
-use crate::txn::after_progress;
 
 /// The collection that a fetch reads.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,7 +41,7 @@ type Opened = Option<(Entry, bool)>;
 pub struct Fetched {
     view: ViewReader,
     value: Value,
-    charge: MemoryCharge,
+    pub(crate) charge: MemoryCharge,
 }
 
 impl Drop for Fetched {
@@ -51,42 +50,15 @@ impl Drop for Fetched {
     }
 }
 
-impl Node {
-    /// Returns a key's entry in this node's replica, if it is a collection of at least this version. It may be stale.
-    /// This takes constant time, because the elements are shared.
-    pub fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
-        self.inner.requests.views.local_collection(key, version)
-    }
-
-    /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key has changed
-    /// and is no longer a collection. Progress extends the deadline. Also returns the charge for a copy from another
-    /// node, which the caller keeps for as long as the entry.
-    pub async fn fetch_collection(
-        &self,
-        key: &Key,
-        version: u64,
-        mut deadline: Instant,
-    ) -> Result<(Option<Entry>, MemoryCharge)> {
-        let requests = &self.inner.requests;
-        let mut fetched = None;
-        let entry = requests.views.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
-        let mut charge = requests.router.storage.memory_charge();
-        if let Some(fetched) = &mut fetched {
-            std::mem::swap(&mut charge, &mut fetched.charge);
-        }
-        Ok((entry, charge))
-    }
-}
-
 impl Views {
-    fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
+    pub(crate) fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
         let replica = self.router.storage.replicas.get(self.router.group_of(key.slot()).ok()?)?;
         let found = replica.map().read().get_part(key, &ValuePart::Full);
         let Lookup::Hit(entry) = found else { return None };
         (entry.version >= version && matches!(entry.content, Content::Collection(_))).then_some(entry)
     }
 
-    /// See [`Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only changes.
+    /// See [`crate::Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only changes.
     pub async fn fetch_collection(
         &self,
         key: &Key,

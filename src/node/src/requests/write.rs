@@ -17,11 +17,12 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::Requests;
-use super::large_command::unstaged_bytes_max;
-use super::router::{common_group, moving, should_reroute};
+use crate::deadline::after_progress;
+use crate::errors::contention_timeout;
 use crate::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::txn::{after_progress, contention_timeout};
+use crate::routing::{common_group, moving, should_reroute};
+use crate::writes::large_command::unstaged_bytes_max;
 use crate::{Few, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.

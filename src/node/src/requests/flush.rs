@@ -13,8 +13,8 @@ use quorate_state::map::SlotSet;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
-use super::keyspace::QueryRange;
 use crate::errors::partly_applied;
+use crate::reads::keyspace::QueryRange;
 use crate::{Requests, Scope};
 
 /// Builds the command that clears a set of slots in one group.

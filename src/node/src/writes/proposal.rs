@@ -26,12 +26,12 @@ use tracing::Instrument as _;
 
 use super::Writer;
 use super::large_command::staged_batch;
-use super::router::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
 use crate::deadline::{left, millis_until};
+use crate::errors::contention_timeout;
 use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
+use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
-use crate::txn::contention_timeout;
 
 /// The proposals of this process that are waiting for their replies.
 #[derive(Debug)]

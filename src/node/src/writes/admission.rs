@@ -21,12 +21,12 @@ use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, de
 use quorate_state::map::{Lookup, ValuePart};
 use quorate_util::clock;
 
-use super::Router;
 use crate::limits::{
     MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
 };
 use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
+use crate::routing::Router;
 use crate::rpc::Declined;
 
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \

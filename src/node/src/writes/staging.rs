@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::Writer;
 use crate::errors::nothing_written;
 use crate::limits::{STAGED_CHUNKS_IN_FLIGHT, STAGING_PROGRESS_TIMEOUT};
-use crate::txn::resolver::DecidedTxn;
+use crate::writes::DecidedTxn;
 
 /// A value that is being staged in a group. Keep it until the command that names it has finished: dropping it
 /// removes the value from the group, unless it was written.

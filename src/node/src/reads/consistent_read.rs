@@ -9,21 +9,20 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
+use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_base::limits::{GROUPS_MAX, REPLY_BYTES_MAX};
-use quorate_base::{GroupId, mutant};
+use quorate_base::limits::GROUPS_MAX;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_group::{GroupQuery, QueryOutput};
-use quorate_state::command::{Command, Condition, Get, Reply, Txn};
+use quorate_state::command::Condition;
 use quorate_state::map::Revision;
 use tokio::time::Instant;
 
-use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::metadata::META_GROUP;
-use crate::routing::{Reader, Requests};
+use crate::reads::Reader;
 use crate::rpc::GroupRead;
-use crate::{Read, ReadOk, WriteOk};
+use crate::{Read, ReadOk};
 
 /// The highest revision seen in a response, indexed by group.
 #[derive(Debug)]
@@ -110,7 +109,7 @@ impl Reader {
     }
 
     /// Returns whether the results of all `reads` certainly form a snapshot.
-    fn is_snapshot(&self, reads: &[Read], starts: &[KeyStart], found: &[&ReadOk]) -> bool {
+    pub(crate) fn is_snapshot(&self, reads: &[Read], starts: &[KeyStart], found: &[&ReadOk]) -> bool {
         let state = |found: &ReadOk| (found.group, found.revision, found.time_ms);
         found.windows(2).all(|pair| state(pair[0]) == state(pair[1]))
             || (0..reads.len()).all(|at| self.is_unchanged(&starts[at], &reads[at].key, found[at]))
@@ -135,65 +134,6 @@ impl Reader {
         let responses: Result<Vec<bool>> = join_all(checks).await.into_iter().collect();
         Ok(responses?.into_iter().all(|is_unchanged| is_unchanged))
     }
-}
-
-impl Requests {
-    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
-    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
-        if reads.iter().any(|read| read.consistency == Consistency::Local) {
-            return self.reader.read_many(reads, deadline).await;
-        }
-        for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
-            let starts = self.reader.starts_of(reads);
-            let results = self.reader.read_many(reads, deadline).await;
-            self.reader.revisions.learn(&results);
-            let found: Vec<&ReadOk> = results.iter().flatten().collect();
-            let all_succeeded = found.len() == reads.len();
-            if !all_succeeded
-                || mutant!(ReadBetweenCommits)
-                || self.reader.is_snapshot(reads, &starts, &found)
-            {
-                return results;
-            }
-            let keys = reads.iter().map(|read| &read.key);
-            let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
-            // Boxing keeps the state of the rarer cases out of the future of every read.
-            if Box::pin(self.reader.are_unchanged(&found, deadline)).await.unwrap_or(false) {
-                return results;
-            }
-        }
-        Box::pin(self.read_by_transaction(reads, deadline)).await
-    }
-
-    /// Reads heavily contended keys in a transaction, which locks them briefly.
-    pub async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
-        let commands = reads
-            .iter()
-            .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
-            .collect();
-        let result = self.coordinator.commit(&Txn::new(Vec::new(), commands), deadline).await;
-        let (group, time_ms, replies) = match result {
-            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
-            Ok(_) => return too_large(reads),
-            Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
-        };
-        let of = |(read, reply): (&Read, Reply)| {
-            let Reply::Found(found) = reply else { return None };
-            Some(Ok(ReadOk::of_txn(group, found.map(|entry| *entry), time_ms, read.consistency)))
-        };
-        let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
-        found.unwrap_or_else(|| too_large(reads))
-    }
-}
-
-/// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
-fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
-    let detail = format!(
-        "the {} keys kept changing, and are too large to read in one transaction (at most \
-         {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
-        reads.len()
-    );
-    vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]
 }
 
 #[cfg(test)]

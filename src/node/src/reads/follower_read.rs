@@ -19,8 +19,9 @@ use quorate_common::trace::TARGET;
 use quorate_group::{Group, ReadIndex, ReadIndexRequest, wire};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Reader, Router};
+use super::Reader;
 use crate::limits::READ_ATTEMPT_MAX;
+use crate::routing::Router;
 use crate::rpc;
 use crate::rpc::{GroupRead, GroupResponse, ToRead};
 

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use super::Reader;
 use super::group_read::proof;
-use super::router::{moving, owner_of, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
+use crate::routing::{moving, owner_of, should_reroute};
 use crate::rpc::{GroupRead, GroupResponse};
 use crate::{Read, ReadOk};
 

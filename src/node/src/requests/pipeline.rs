@@ -20,11 +20,11 @@ use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::Requests;
-use super::router::should_reroute;
 use super::write::{WriteResults, after_unknown_outcome, group_of_command};
+use crate::deadline::after_progress;
 use crate::limits::{PIPELINE_TIME_SLICE, PIPELINE_UNORDERED_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::txn::after_progress;
+use crate::routing::should_reroute;
 use crate::{Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.

@@ -11,10 +11,10 @@ use quorate_net::transport::{Lane, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use super::Router;
 use super::fetch::FetchStart;
-use super::router::{Attempt, attempt_of};
 use crate::limits::FROZEN_VIEW_PIECE_TIMEOUT;
+use crate::routing::Router;
+use crate::routing::{Attempt, attempt_of};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
@@ -57,7 +57,7 @@ impl Drop for ViewReader {
 
 /// Opens and reads frozen views, at this node and at others.
 pub struct Views {
-    pub(super) router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
 }
 
 impl Views {

@@ -16,17 +16,17 @@ use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
-use super::Router;
 use super::follower_read::ReadIndexClient;
 use super::group_times::GroupTimes;
-use super::router::{Attempt, attempt_of, queue_full, record_forwarded};
 use super::stale_read::MonotonicReads;
 use crate::deadline::{left, millis_until};
 use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
 use crate::metadata::ClusterMetadata;
+use crate::reads::consistent_read::KnownRevisions;
+use crate::routing::Router;
+use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
-use crate::txn::consistent_read::KnownRevisions;
 
 /// Executes reads.
 pub struct Reader {
@@ -39,7 +39,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(router: Arc<Router>) -> Self {
+    pub(crate) fn new(router: Arc<Router>) -> Self {
         let read_indexes = Arc::new(ReadIndexClient::new(router.clone()));
         Self {
             router,

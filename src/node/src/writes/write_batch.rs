@@ -22,15 +22,15 @@ use quorate_util::outcome::Outcome;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Router;
 use super::admission::Admission;
 use super::group_commit::GroupCommit;
 use super::large_command::is_large_command;
 use super::proposal::Proposals;
-use super::router::unknown;
 use crate::limits::GROUP_COMMIT_BYTES_MAX;
+use crate::routing::Router;
+use crate::routing::unknown;
 use crate::rpc::Forwarded;
-use crate::txn::resolver::DecidedTxn;
+use crate::writes::DecidedTxn;
 
 /// The requests of an open batch.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(router: Arc<Router>, resolver: mpsc::Sender<DecidedTxn>) -> Arc<Self> {
+    pub(crate) fn new(router: Arc<Router>, resolver: mpsc::Sender<DecidedTxn>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             admission: Admission::new(router.clone()),

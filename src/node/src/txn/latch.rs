@@ -14,11 +14,12 @@ use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::router::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
+use super::Coordinator;
 use crate::deadline::{deadline_in, left, millis_until};
+use crate::errors::contention_timeout;
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
+use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
 use crate::rpc::{Declined, Forwarded};
-use crate::txn::{Coordinator, contention_timeout};
 use crate::{Node, rpc};
 
 /// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.

@@ -1,13 +1,17 @@
 //! Tests for the mapping of proposal errors to client errors.
 
+use std::time::Duration;
+
 use quorate_base::codec::DecodeError;
-use quorate_common::error::ErrorKind;
+use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ProposeError;
 use quorate_util::outcome::Outcome;
+use tokio::time::Instant;
 
-use super::*;
 use crate::deadline::millis_until;
-use crate::routing::proposal::declined;
+use crate::routing::{Attempt, attempt_of};
+use crate::rpc::Declined;
+use crate::writes::proposal::declined;
 
 fn error_of(error: ProposeError, deadline: Instant) -> Error {
     match declined(7, 0, deadline, error) {

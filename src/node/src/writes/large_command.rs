@@ -17,10 +17,10 @@ use quorate_state::command::{
 use tokio::time::Instant;
 
 use super::Writer;
-use super::router::too_large;
+use crate::deadline::after_progress;
 use crate::limits::UNSTAGED_CHUNKS_MAX;
 use crate::metadata::META_GROUP;
-use crate::txn::after_progress;
+use crate::routing::too_large;
 
 /// Returns the size of the largest command that is written as one log entry, in bytes.
 pub(crate) fn unstaged_bytes_max() -> usize {

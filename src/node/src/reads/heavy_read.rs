@@ -22,7 +22,7 @@ use super::Views;
 use super::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
-use crate::{Node, ReadOk, rpc};
+use crate::{ReadOk, rpc};
 
 /// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
 /// view.
@@ -33,26 +33,6 @@ pub struct RangeReader {
     count: usize,
     /// The number of elements returned so far.
     skipped: usize,
-}
-
-impl Node {
-    /// Returns a reader for the reply if `found` is the result of a heavy range read.
-    ///
-    /// # Errors
-    /// If the node has too many frozen views.
-    pub fn range_reader(&self, found: &ReadOk) -> Result<Option<RangeReader>> {
-        let requests = &self.inner.requests;
-        let Some(entry) = &found.entry else { return Ok(None) };
-        let view = match entry.deferred() {
-            Some(DeferredRead::Range(key, selection)) => {
-                requests.views.keep_view(found.group, key, selection, entry)?
-            }
-            Some(DeferredRead::Remote(view)) => view,
-            Some(DeferredRead::Call) | None => return Ok(None),
-        };
-        let (view, count) = (requests.views.view_reader(view.node, view.id), view.count);
-        Ok(Some(RangeReader { views: requests.views.clone(), view, count, skipped: 0 }))
-    }
 }
 
 impl RangeReader {
@@ -84,6 +64,19 @@ fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
 }
 
 impl Views {
+    pub(crate) fn range_reader(self: &Arc<Self>, found: &ReadOk) -> Result<Option<RangeReader>> {
+        let Some(entry) = &found.entry else { return Ok(None) };
+        let view = match entry.deferred() {
+            Some(DeferredRead::Range(key, selection)) => {
+                self.keep_view(found.group, key, selection, entry)?
+            }
+            Some(DeferredRead::Remote(view)) => view,
+            Some(DeferredRead::Call) | None => return Ok(None),
+        };
+        let (view, count) = (self.view_reader(view.node, view.id), view.count);
+        Ok(Some(RangeReader { views: self.clone(), view, count, skipped: 0 }))
+    }
+
     fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
         let (id, count) = (FrozenViews::new_id(), selection.count());
         let data = Frozen::Value { key, version: entry.version, value: Value::of(entry) };

@@ -1,0 +1,17 @@
+//! Reads, which go to the local replica of their group or else to its leader.
+
+mod consistent_read;
+pub(crate) mod fetch;
+mod follower_read;
+mod group_read;
+mod group_times;
+pub(crate) mod heavy_read;
+pub(crate) mod keyspace;
+mod read;
+mod read_pipeline;
+mod stale_read;
+pub mod view_reader;
+
+pub use group_read::Reader;
+pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
+pub use view_reader::Views;

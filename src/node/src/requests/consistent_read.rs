@@ -1,0 +1,71 @@
+//! Reads keys of several groups as of one time: by validating the reads, or else in a transaction.
+
+use quorate_base::limits::REPLY_BYTES_MAX;
+use quorate_base::mutant;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{Command, Get, Reply, Txn};
+use tokio::time::Instant;
+
+use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
+use crate::requests::Requests;
+use crate::{Read, ReadOk, WriteOk};
+
+impl Requests {
+    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
+    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        if reads.iter().any(|read| read.consistency == Consistency::Local) {
+            return self.reader.read_many(reads, deadline).await;
+        }
+        for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
+            let starts = self.reader.starts_of(reads);
+            let results = self.reader.read_many(reads, deadline).await;
+            self.reader.revisions.learn(&results);
+            let found: Vec<&ReadOk> = results.iter().flatten().collect();
+            let all_succeeded = found.len() == reads.len();
+            if !all_succeeded
+                || mutant!(ReadBetweenCommits)
+                || self.reader.is_snapshot(reads, &starts, &found)
+            {
+                return results;
+            }
+            let keys = reads.iter().map(|read| &read.key);
+            let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
+            // Boxing keeps the state of the rarer cases out of the future of every read.
+            if Box::pin(self.reader.are_unchanged(&found, deadline)).await.unwrap_or(false) {
+                return results;
+            }
+        }
+        Box::pin(self.read_by_transaction(reads, deadline)).await
+    }
+
+    /// Reads heavily contended keys in a transaction, which locks them briefly.
+    pub async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        let commands = reads
+            .iter()
+            .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
+            .collect();
+        let result = self.coordinator.commit(&Txn::new(Vec::new(), commands), deadline).await;
+        let (group, time_ms, replies) = match result {
+            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
+            Ok(_) => return too_large(reads),
+            Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
+        };
+        let of = |(read, reply): (&Read, Reply)| {
+            let Reply::Found(found) = reply else { return None };
+            Some(Ok(ReadOk::of_txn(group, found.map(|entry| *entry), time_ms, read.consistency)))
+        };
+        let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
+        found.unwrap_or_else(|| too_large(reads))
+    }
+}
+
+/// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
+fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
+    let detail = format!(
+        "the {} keys kept changing, and are too large to read in one transaction (at most \
+         {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
+        reads.len()
+    );
+    vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]
+}

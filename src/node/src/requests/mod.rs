@@ -1,0 +1,58 @@
+//! Divides a request among the groups of its keys, and passes the parts to the reader, the writer or the coordinator.
+
+mod consistent_read;
+mod flush;
+mod pipeline;
+mod write;
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use crate::limits::TXN_DECISIONS_QUEUED_MAX;
+use crate::metrics::OperationMetrics;
+use crate::reads::{Reader, Views};
+use crate::routing::Router;
+use crate::storage::Storage;
+use crate::txn::Coordinator;
+use crate::txn::resolver::Resolver;
+use crate::writes::Writer;
+
+/// Executes requests for keys in any groups. Each of its parts owns its state, and uses only the parts before it.
+pub struct Requests {
+    /// The slot table and the leaders.
+    pub router: Arc<Router>,
+    /// Reads.
+    pub reader: Arc<Reader>,
+    /// Frozen views.
+    pub views: Arc<Views>,
+    /// Writes within one group.
+    pub writer: Arc<Writer>,
+    /// The clean-up of transactions.
+    pub resolver: Arc<Resolver>,
+    /// Cross-group commits.
+    pub coordinator: Arc<Coordinator>,
+    /// The counts and latencies of reads and writes.
+    pub operations: OperationMetrics,
+}
+
+impl Requests {
+    pub(crate) fn new(storage: Arc<Storage>) -> Arc<Self> {
+        let router = Arc::new(Router::new(storage));
+        let reader = Arc::new(Reader::new(router.clone()));
+        let views = Arc::new(Views { router: router.clone() });
+        let decisions = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
+        let writer = Writer::new(router.clone(), decisions.0.clone());
+        let resolver = Arc::new(Resolver::new(writer.clone(), decisions));
+        let coordinator = Arc::new(Coordinator::new(reader.clone(), writer.clone(), resolver.clone()));
+        Arc::new(Self {
+            router,
+            reader,
+            views,
+            writer,
+            resolver,
+            coordinator,
+            operations: OperationMetrics::default(),
+        })
+    }
+}
