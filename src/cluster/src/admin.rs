@@ -12,13 +12,13 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::transport::{CallError, Lane};
 use quorate_node::deadline::left;
 use quorate_node::errors::nothing_written;
-use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
+use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
+use quorate_node::routing::Attempt;
 use quorate_node::rpc;
 use quorate_node::storage::Storage;
 use quorate_util::outcome::Outcome;
-use quorate_util::random;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -113,23 +113,22 @@ impl AdminClient {
         request: &AdminRequest,
         deadline: Instant,
     ) -> Result<T> {
-        loop {
-            let target = self.requests.router.presumed_leader(group).or_else(|| self.any_replica(group));
-            let response = match target {
-                Some(node) => self.call_node(node, request, left(deadline)).await,
-                None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
-            };
-            let error = match response {
-                Err(error) if has_missed_leader(&error) => error,
-                other => return other.map_err(|error| error.group(group)),
-            };
-            // Even without a retry, the next request must go elsewhere: a slow node may use up the time of each one.
-            self.requests.router.cache_leader(group, error.leader);
-            if error.outcome != Some(Outcome::NotApplied) || Instant::now() + ROUTE_PAUSE >= deadline {
-                return Err(error.group(group));
+        let router = &self.requests.router;
+        let attempt = |node| async move {
+            match self.call_node(node, request, left(deadline)).await {
+                Err(error) if has_missed_leader(&error) => match (error.outcome, error.leader) {
+                    (Some(Outcome::NotApplied), Some(leader)) => Attempt::Redirect(Some(leader)),
+                    (Some(Outcome::NotApplied), None) => Attempt::Unavailable(error.detail),
+                    _ => {
+                        // The next request must go elsewhere: a slow node may use up the time of each one.
+                        router.cache_leader(group, error.leader);
+                        Attempt::Finished(Err(error))
+                    }
+                },
+                other => Attempt::Finished(other),
             }
-            tokio::time::sleep(ROUTE_PAUSE).await;
-        }
+        };
+        router.until_done(group, deadline, attempt).await.map_err(|error| error.group(group))
     }
 
     pub(crate) async fn query_leader<T: DeserializeOwned>(
@@ -138,25 +137,6 @@ impl AdminClient {
         request: &AdminRequest,
     ) -> Result<T> {
         self.call_leader(group, request, Instant::now() + ADMIN_RPC_TIMEOUT).await
-    }
-
-    fn last_known_peers(&self) -> Vec<NodeId> {
-        let file = self.storage.identity.lock();
-        file.identity.cluster.iter().flat_map(|cluster| cluster.peers.keys().copied()).collect()
-    }
-
-    fn any_replica(&self, group: GroupId) -> Option<NodeId> {
-        let replicas = match (self.requests.router.metadata(), group) {
-            (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect::<Vec<_>>(),
-            (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
-            // A restarted node has no metadata until it learns the commit index from a leader. No leader
-            // contacts a removed node, so the node must query its last known peers to find out whether it is
-            // still a member.
-            (None, META_GROUP) => self.last_known_peers(),
-            (None, _) => return None,
-        };
-        let replicas = self.responsive(replicas);
-        replicas.get(random::below(replicas.len())).copied()
     }
 
     pub(crate) async fn view_from_leader(&self, group: GroupId) -> Result<GroupView> {

@@ -77,7 +77,10 @@ impl Router {
     }
 
     /// Retries at the probable leader until an attempt finishes or the deadline passes.
-    pub(crate) async fn until_done<T, F: Future<Output = Attempt<T>> + Send>(
+    ///
+    /// # Errors
+    /// Those of an attempt. Otherwise `no-leader`, or `moving` if the group was removed; neither is applied.
+    pub async fn until_done<T, F: Future<Output = Attempt<T>> + Send>(
         &self,
         group: GroupId,
         deadline: Instant,
@@ -144,6 +147,7 @@ impl Router {
         let nodes: Vec<NodeId> = match (self.metadata(), group) {
             (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect(),
             (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
+            // A restarted node has no metadata until a leader contacts it, which none does if it was removed.
             (None, _) => {
                 self.storage.identity.lock().identity.cluster.as_ref()?.peers.keys().copied().collect()
             }
