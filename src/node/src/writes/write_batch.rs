@@ -11,14 +11,13 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, task};
-use quorate_common::batching::{Batches, Execution};
+use quorate_common::batching::{BatchFault, Batches, Execution, retry_size};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestContext, RequestTimings, RequestTrace, TARGET};
 use quorate_group::Batch;
 use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
-use quorate_util::outcome::Outcome;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -183,8 +182,9 @@ impl Writer {
         let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
         let (replies, mut stats, _) = trace::with_context(context, written).await;
         stats.timings.queued += open_for;
-        let is_refused = replies.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied));
-        if !is_refused || requests.len() == 1 {
+        let retry =
+            replies.as_ref().err().and_then(|error| retry_size(requests.len(), BatchFault::of(error)));
+        if retry.is_none() {
             requests = Vec::new();
         }
         execution.complete(BatchResult {
