@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::deadline::Deadline;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, MapAccess, Visitor};
 use tokio::time::{Instant, timeout_at};
@@ -24,13 +24,14 @@ const DETAIL_CHARS_MAX: usize = 200;
 
 /// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large body
 /// extends the deadline.
-pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Instant) -> Result<Bytes> {
+pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
+    let mut deadline = Deadline::new(deadline);
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
     let timed_out = |_| Error::not_applied(ErrorKind::Timeout, "timed out reading the request body");
     let mut bytes: Vec<u8> = Vec::new();
-    while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(timed_out)? {
+    while let Some(frame) = timeout_at(deadline.at(), body.frame()).await.map_err(timed_out)? {
         let frame = frame.map_err(|error| bad_request(format!("incomplete request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         let len = bytes.len() + data.len();
@@ -42,7 +43,7 @@ pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Instant
             return Ok(data);
         }
         if len / BODY_PROGRESS_BYTES > bytes.len() / BODY_PROGRESS_BYTES {
-            deadline = deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+            deadline.renew();
         }
         bytes.extend_from_slice(&data);
     }

@@ -23,6 +23,7 @@ use quorate_state::command::{Command, Condition, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
 use tokio::time::Instant;
 
+use crate::deadline::Deadline;
 use crate::meta_group::store::MetadataStore;
 use crate::read_through::Loaders;
 use crate::requests::Requests;
@@ -119,14 +120,11 @@ impl Node {
         self.write_many(&[command], deadline).await.swap_remove(0)
     }
 
-    /// Executes independent writes. Writes to the same group are sent as one batch, in order.
+    /// Executes independent writes: a pipeline with [`Order::PerGroup`], each of whose commands gets a result.
     pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
-        if let Err(error) = self.admit_writes(writes) {
-            return vec![Err(error); writes.len()];
-        }
-        let results = self.inner.requests.write_many(writes, ReplicationMode::SemiSync, deadline).await;
+        let results =
+            self.write_pipeline(writes, Order::PerGroup, ReplicationMode::SemiSync, deadline).await.results;
         assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
-        self.inner.requests.operations.written(writes, &results);
         results
     }
 
@@ -145,7 +143,7 @@ impl Node {
         if let Err(error) = self.admit_writes(writes) {
             return Completed { results: vec![Err(error); writes.len()], stop: None };
         }
-        let written = self.inner.requests.write_pipeline(writes, (order, weakest), deadline).await;
+        let written = self.inner.requests.write_pipeline(writes, order, weakest, deadline).await;
         self.inner.requests.operations.written(writes, &written.results);
         written
     }
@@ -273,11 +271,12 @@ impl Node {
         &self,
         key: &Key,
         version: u64,
-        mut deadline: Instant,
+        deadline: Instant,
     ) -> Result<(Option<Entry>, MemoryCharge)> {
         let requests = &self.inner.requests;
         let mut fetched = None;
-        let entry = requests.views.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
+        let entry =
+            requests.views.fetch_collection(key, version, &mut fetched, &mut Deadline::new(deadline)).await?;
         let mut charge = requests.router.storage.memory_charge();
         if let Some(fetched) = &mut fetched {
             std::mem::swap(&mut charge, &mut fetched.charge);

@@ -1,4 +1,5 @@
-//! Conversions between deadlines and timeouts. A message contains a timeout, because the clocks of nodes differ.
+//! Deadlines, their extensions, and their conversion to timeouts.
+//! A message contains a timeout, because the clocks of nodes differ.
 
 use std::time::Duration;
 
@@ -22,7 +23,60 @@ pub fn deadline_in(timeout_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
 }
 
-/// Returns the deadline of a large request that has just completed a step.
-pub(crate) fn after_progress(deadline: Instant) -> Instant {
-    deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT)
+/// A deadline that progress extends. A timeout limits how long a request waits, and not how large it may be.
+///
+/// Code that only waits takes the [`Instant`] of [`Self::at`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deadline {
+    at: Instant,
+    cap: Option<Instant>,
+}
+
+impl Deadline {
+    /// Creates a deadline that can be extended without a limit.
+    pub fn new(at: Instant) -> Self {
+        Self { at, cap: None }
+    }
+
+    /// Creates a deadline that is never extended beyond `cap`.
+    pub fn capped(at: Instant, cap: Instant) -> Self {
+        Self { at, cap: Some(cap) }
+    }
+
+    /// Returns when the request times out, unless it makes further progress.
+    pub fn at(self) -> Instant {
+        self.at
+    }
+
+    /// Leaves at least the default request timeout for the next step. Call this when a part of a large value has
+    /// been transferred.
+    pub fn renew(&mut self) {
+        self.extend_to(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    }
+
+    /// Gives back the time that the request has spent on its own work.
+    pub fn exclude(&mut self, work: Duration) {
+        self.extend_to(self.at + work);
+    }
+
+    fn extend_to(&mut self, later: Instant) {
+        self.at = self.at.max(later.min(self.cap.unwrap_or(later)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_extends_a_deadline_up_to_its_cap_and_never_shortens_it() {
+        let now = Instant::now();
+        let cap = now + 2 * REQUEST_TIMEOUT_DEFAULT;
+        let mut deadline = Deadline::capped(now, cap);
+        deadline.renew();
+        assert_eq!(deadline.at(), now + REQUEST_TIMEOUT_DEFAULT);
+        deadline.exclude(5 * REQUEST_TIMEOUT_DEFAULT);
+        deadline.renew();
+        assert_eq!(deadline.at(), cap);
+    }
 }

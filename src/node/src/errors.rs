@@ -31,3 +31,8 @@ pub(crate) fn contention_timeout() -> Error {
     let detail = "other transactions changed or locked the keys until the deadline; try again";
     Error::not_applied(ErrorKind::Timeout, detail)
 }
+
+/// Returns the error for a request that was divided among the groups by an outdated slot table.
+pub(crate) fn just_migrated() -> Error {
+    Error::not_applied(ErrorKind::Moving, "a key's slot has just migrated; try again")
+}

@@ -50,6 +50,7 @@ pub mod rpc;
 pub mod slot_ring;
 pub mod storage;
 pub mod txn;
+mod txn_api;
 pub mod watch;
 pub mod writes;
 
@@ -94,7 +95,7 @@ pub use storage::{MemoryCharge, MemoryUsage};
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
 pub use txn::latch::Latches;
-pub use txn::optimistic::OptimisticTxn;
+pub use txn::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches};
 
 /// The package version.

@@ -85,8 +85,6 @@ pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
 pub const UNSTAGED_CHUNKS_MAX: usize = 8;
 /// The most chunks of one large value that are proposed at a time.
 pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
-/// The time that a request has left, at least, after some chunks of its large value were committed.
-pub const STAGING_PROGRESS_TIMEOUT: Duration = REQUEST_TIMEOUT_DEFAULT;
 /// A round of changes to large values counts as short if it has at most this many chunks.
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 /// The most rounds in which a cross-group write catches up with a large value before it latches its keys.
@@ -126,8 +124,6 @@ pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(1
 /// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
 /// groups' leaders to resolve.
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
-/// Maximum number of one request's cross-group transactions that run concurrently. Their keys are disjoint.
-pub const CONCURRENT_TXNS_MAX: usize = 64;
 /// How long pipelines wait for the preceding transaction on the same groups, and how long a transaction that combines
 /// several pipelines may take to lock its keys before each of them commits separately.
 pub const PIPELINE_ROUND_MAX: Duration = Duration::from_millis(250);
@@ -137,9 +133,6 @@ pub const PIPELINE_COMBINED_TIME_MIN: Duration = Duration::from_secs(1);
 pub const PIPELINE_COMBINED_COMMANDS_MAX: usize = 16_384;
 /// Maximum estimated size of a transaction that combines pipelines, in bytes.
 pub const PIPELINE_COMBINED_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of cross-group writes in a pipeline that is not ordered. Each commits separately, and they may wait
-/// for each other within one deadline. A pipeline with more stays ordered, so that they share a transaction.
-pub const PIPELINE_UNORDERED_TXNS_MAX: usize = 16;
 /// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with a new
 /// deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);

@@ -96,7 +96,7 @@ impl ReadOk {
 pub enum Order {
     /// The order of the pipeline, for every observer and in any number of groups.
     Pipeline,
-    /// The order of the pipeline within each group. Groups execute their shares independently.
+    /// The order of the pipeline within each group. Groups execute their shares independently, and to the end.
     PerGroup,
 }
 

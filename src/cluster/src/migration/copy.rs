@@ -16,6 +16,7 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
+use quorate_node::deadline::Deadline;
 use quorate_node::errors::{conflict, nothing_written};
 use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
 use quorate_node::requests::Requests;
@@ -305,7 +306,7 @@ impl<'a> Destination<'a> {
         // The field deadlines of a hash travel in its chunks.
         entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
-        let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let mut deadline = Deadline::new(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
         let staged = self.copier.requests.writer.stage(self.group, start, writer, &mut deadline).await?;
         entry.content = Content::Staged(staged.id);
         entry.value = Bytes::new();

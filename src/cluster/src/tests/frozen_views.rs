@@ -1,6 +1,7 @@
 //! The clones of slow transfers count towards the memory of the node that keeps them.
 
 use bytes::Bytes;
+use quorate_node::deadline::Deadline;
 use quorate_state::collection::Collection;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 
@@ -37,7 +38,7 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
             .control
             .requests
             .views
-            .fetch_collection(&key("large"), 0, &mut fetched, &mut within(LONG))
+            .fetch_collection(&key("large"), 0, &mut fetched, &mut Deadline::new(within(LONG)))
             .await
             .unwrap();
         harness::write(owner, set(vec![1; VALUE_BYTES].into(), Content::Octets)).await.unwrap();

@@ -29,6 +29,7 @@ use super::{
     EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, Mirror, MirroredState, decide, encode_states,
     in_namespace, malformed, no_result, read_states,
 };
+use crate::deadline::Deadline;
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT};
 use crate::reads::view_reader::ViewReader;
 use crate::requests::Requests;
@@ -319,7 +320,7 @@ impl Mirror<'_> {
         namespace: &str,
         from: &Bytes,
         part: Bytes,
-        mut deadline: Instant,
+        deadline: Instant,
     ) -> Result<MergeCounts> {
         let ReceivedPart { id, sequence, value_bytes, key, state, chunks } =
             ReceivedPart::read(Decoder::new(part)).map_err(malformed)?;
@@ -332,7 +333,9 @@ impl Mirror<'_> {
         let start = requests.writer.imported_start(own_key.namespace(), value_bytes);
         let mut staged =
             requests.writer.resume_staging(requests.router.group_of(own_key.slot())?, start, id, sequence);
+        let mut deadline = Deadline::new(deadline);
         requests.writer.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
+        let deadline = deadline.at();
         if !chunks.last().is_some_and(|chunk| is_last(chunk)) {
             staged.keep();
             return Ok(MergeCounts::default());

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Views;
 use super::view_reader::{ViewReader, ViewRequest};
-use crate::deadline::after_progress;
+use crate::deadline::Deadline;
 use crate::limits::{FETCH_REPLICA_POLL, FETCH_REPLICA_WAIT_MAX, READ_ATTEMPT_MAX};
 use crate::routing::{Attempt, should_reroute};
 use crate::rpc::{Declined, Forwarded};
@@ -64,7 +64,7 @@ impl Views {
         key: &Key,
         version: u64,
         previous: &mut Option<Fetched>,
-        deadline: &mut Instant,
+        deadline: &mut Deadline,
     ) -> Result<Option<Entry>> {
         let until = Instant::now() + FETCH_REPLICA_WAIT_MAX;
         while self.router.storage.replicas.get(self.router.group_of(key.slot())?).is_some()
@@ -77,7 +77,7 @@ impl Views {
         }
         let base = previous.take();
         let (mut fetched, opened) =
-            self.open_fetch(key, base.as_ref().map(|base| base.view.id), *deadline).await?;
+            self.open_fetch(key, base.as_ref().map(|base| base.view.id), deadline.at()).await?;
         let Some((entry, has_base)) = opened else { return Ok(None) };
         let mut assembler = match base.filter(|_| has_base) {
             Some(base) => ValueAssembler::changing(base.value.clone()),
@@ -85,9 +85,9 @@ impl Views {
         };
         loop {
             let chunk =
-                timeout_at(*deadline, self.read_view(&fetched.view, &())).await.map_err(fetch_failed)?;
+                timeout_at(deadline.at(), self.read_view(&fetched.view, &())).await.map_err(fetch_failed)?;
             let chunk = chunk.map_err(|error| fetch_failed(error.detail))?;
-            *deadline = after_progress(*deadline);
+            deadline.renew();
             let is_complete = assembler.push(&chunk).map_err(fetch_failed)?;
             fetched.charge.set(assembler.bytes() as u64);
             if is_complete {

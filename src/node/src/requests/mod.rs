@@ -44,7 +44,8 @@ impl Requests {
         let decisions = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
         let writer = Writer::new(router.clone(), decisions.0.clone());
         let resolver = Arc::new(Resolver::new(writer.clone(), decisions));
-        let coordinator = Arc::new(Coordinator::new(reader.clone(), writer.clone(), resolver.clone()));
+        let coordinator =
+            Arc::new(Coordinator::new(reader.clone(), views.clone(), writer.clone(), resolver.clone()));
         Arc::new(Self {
             router,
             reader,

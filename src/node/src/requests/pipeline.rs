@@ -1,17 +1,20 @@
 //! Executes the commands of a pipeline in program order (`docs/decisions/pipeline-order.md`).
 //!
 //! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment is one
-//! proposal if its keys are in one group, and otherwise one cross-group transaction.
+//! proposal if its keys are in one group, and otherwise one cross-group transaction. Without an order across
+//! groups, the commands of each group are a pipeline of their own.
 
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::ops::Range;
 use std::slice;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
+use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::client_memory::current_client_buffer;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
@@ -20,11 +23,12 @@ use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::Requests;
-use super::write::{WriteResults, after_unknown_outcome, group_of_command};
-use crate::deadline::after_progress;
-use crate::limits::{PIPELINE_TIME_SLICE, PIPELINE_UNORDERED_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
+use super::write::{WriteResults, fail, group_of_command};
+use crate::deadline::Deadline;
+use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
+use crate::txn::staged_writes::has_staged_value;
 use crate::{Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
@@ -37,164 +41,171 @@ struct Segment {
     bytes: usize,
 }
 
+/// What limits the memory of a pipeline's replies.
+#[derive(Debug, Clone, Copy)]
+enum ReplyLimit<'a> {
+    /// The pipeline stops, also at the end of its time slice. The caller submits the rest again.
+    Stop,
+    /// The remaining commands fail. The counter has the bytes of the replies from all groups.
+    Refuse(&'a AtomicUsize),
+    /// The replies count towards the client's memory, like the output buffer in Redis. The client could not resume,
+    /// because later commands have taken effect in other groups.
+    ChargeClient,
+}
+
 impl Requests {
     /// See [`crate::Node::write_pipeline`].
     pub(crate) async fn write_pipeline(
         &self,
         writes: &[Command],
-        (order, weakest): (Order, ReplicationMode),
+        order: Order,
+        weakest: ReplicationMode,
         deadline: Instant,
     ) -> Completed<WriteOk> {
-        // A single command has no order to relax, and may still share a transaction with other clients.
+        let reply_bytes = AtomicUsize::new(0);
         let is_single = writes.len() == 1;
-        let is_unordered = order == Order::PerGroup || !is_single && self.may_reorder(writes);
-        let mut results = if is_unordered || mutant!(ReorderPipeline) {
-            self.write_many(writes, weakest, deadline).await
-        } else if !is_single && let Some(shares) = self.independent_shares(writes) {
-            let results = Box::pin(self.write_shares(writes, shares, deadline)).await;
-            return Completed { results, stop: None };
-        } else {
-            // A group holds back the commands after a retried one only within a proposal, which `async` writes lack.
-            let weakest = if is_single { weakest } else { weakest.min(ReplicationMode::SemiSync) };
-            self.write_segments(writes, weakest, deadline).await
+        let is_unordered = is_single || order == Order::PerGroup || self.may_reorder(writes);
+        let may_divide = !is_single && (is_unordered || !self.router.storage.config().ordered_pipelines);
+        let by_group = if may_divide { self.divide_by_group(writes) } else { None };
+        let limit = match (is_unordered, &by_group) {
+            (true, _) => ReplyLimit::Refuse(&reply_bytes),
+            (false, Some(_)) => ReplyLimit::ChargeClient,
+            (false, None) => ReplyLimit::Stop,
         };
-        if !is_single && let Some(refused) = first_refused_for_others(writes, &results) {
+        // A group holds back the commands after a retried one only within a proposal, which `async` writes lack.
+        let weakest = if is_unordered { weakest } else { weakest.min(ReplicationMode::SemiSync) };
+        let mut results = if let Some(by_group) = by_group {
+            let pipelines = by_group.iter().map(|indexes| {
+                let own: Vec<Command> = indexes.iter().map(|&index| writes[index].clone()).collect();
+                async move { self.write_in_order(&own, limit, weakest, deadline).await }
+            });
+            let results = join_all(pipelines).await.into_iter().flatten();
+            let mut results: Vec<_> = by_group.into_iter().flatten().zip(results).collect();
+            results.sort_by_key(|(index, _)| *index);
+            results.into_iter().map(|(_, result)| result).collect()
+        } else {
+            self.write_in_order(writes, limit, weakest, deadline).await
+        };
+        if order == Order::Pipeline
+            && !is_single
+            && let Some(refused) = first_refused_for_others(writes, &results)
+        {
             results.truncate(refused);
             return Completed { results, stop: Some(Stop::OutOfSpace) };
         }
         Completed::prefix(results, writes.len())
     }
 
-    /// Executes one segment after the other, until the replies or the time reach their limit.
-    async fn write_segments(
+    /// Executes one segment after the other.
+    async fn write_in_order(
         &self,
         writes: &[Command],
+        limit: ReplyLimit<'_>,
         weakest: ReplicationMode,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
         let started_at = Instant::now();
+        let mut segment_started_at = started_at;
+        let mut deadline = Deadline::new(deadline);
         let mut results: WriteResults = writes.iter().map(|_| None).collect();
         let mut first = 0;
         let mut reply_bytes = 0;
         let mut commands_max = BATCH_COMMANDS_MAX;
+        let mut charge =
+            if matches!(limit, ReplyLimit::ChargeClient) { current_client_buffer() } else { None };
         while first < writes.len() {
-            let pending = (first..writes.len()).filter(|&index| results[index].is_none());
-            let segment = self
-                .router
-                .with_metadata(|metadata| next_segment(metadata, writes, pending.take(commands_max)));
+            let pending = (first..writes.len()).filter(|&index| results[index].is_none()).take(commands_max);
+            let segment = self.router.with_metadata(|metadata| next_segment(metadata, writes, pending));
             let end = segment.as_ref().ok().and_then(|segment| segment.indexes.last()).unwrap_or(&first) + 1;
-            commands_max = BATCH_COMMANDS_MAX.min(2 * commands_max);
+            let mut smaller = None;
             match segment {
                 Err(error) => results[first] = Some(Err(error)),
                 Ok(Segment { indexes, groups, .. }) if groups.len() == 1 => {
-                    self.write_to_group((groups[0], indexes), writes, &mut results, weakest, deadline).await;
+                    self.write_to_group(groups[0], &indexes, writes, &mut results, weakest, deadline.at())
+                        .await;
                 }
                 // Boxing keeps the state of transactions out of the future of a write to one group.
                 Ok(segment) => {
-                    let count = segment.indexes.len();
-                    if !Box::pin(self.write_to_groups(segment, writes, &mut results, deadline)).await {
-                        commands_max = count / 2;
-                    }
+                    smaller =
+                        self.write_to_groups(segment, writes, &mut results, deadline.at()).boxed().await;
                 }
             }
             if let Some(Err(error)) = &results[first] {
-                let error = error.clone();
-                self.limit_failure(error, writes, first..end, &mut results);
+                smaller = self.limit_failure(error.clone(), writes, first..end, &mut results);
             }
+            commands_max = smaller.unwrap_or(BATCH_COMMANDS_MAX.min(2 * commands_max));
+            let has_progressed = matches!(results[first], Some(Ok(_)));
+            let mut new_bytes = 0;
             while let Some(Some(result)) = results.get(first) {
-                reply_bytes += result.as_ref().map_or(0, |done| done.reply.data_bytes());
+                new_bytes += result.as_ref().map_or(0, |done| done.reply.data_bytes());
                 first += 1;
             }
-            let is_slow = first > 0 && first < writes.len() && started_at.elapsed() >= PIPELINE_TIME_SLICE;
-            if reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX || is_slow {
+            reply_bytes = match limit {
+                ReplyLimit::Refuse(total) => total.fetch_add(new_bytes, Ordering::Relaxed) + new_bytes,
+                _ => reply_bytes + new_bytes,
+            };
+            if let Some(charge) = &mut charge {
+                charge.set(reply_bytes);
+            }
+            if first == writes.len() {
                 break;
             }
+            // The first command is always executed, so that a caller that submits the rest again makes progress.
+            let is_full = first > 0 && reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX;
+            match limit {
+                ReplyLimit::Stop if is_full || first > 0 && started_at.elapsed() >= PIPELINE_TIME_SLICE => {
+                    break;
+                }
+                ReplyLimit::Refuse(_) if is_full => {
+                    fail_pending(&mut results, &too_many_reply_bytes(reply_bytes));
+                    break;
+                }
+                // A log entry takes only a few expensive commands, so a long pipeline needs many.
+                _ if has_progressed => deadline.exclude(segment_started_at.elapsed()),
+                _ => {}
+            }
+            segment_started_at = Instant::now();
         }
         results.into_iter().map_while(identity).collect()
     }
 
-    /// Returns the indexes of each group's commands, if `ordered-pipelines` is off and no command spans groups.
-    fn independent_shares(&self, writes: &[Command]) -> Option<Vec<Vec<usize>>> {
-        if self.router.storage.config().ordered_pipelines {
-            return None;
-        }
+    /// Returns the indexes of each group's commands, if there are several groups and no command spans them.
+    fn divide_by_group(&self, writes: &[Command]) -> Option<Vec<Vec<usize>>> {
+        // With two versions of the slot table, two writes to one key could go to different groups at the same time.
         let metadata = self.router.metadata()?;
-        let mut shares: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, write) in writes.iter().enumerate() {
-            shares.entry(group_of_command(&metadata, write).ok()??).or_default().push(index);
+            by_group.entry(group_of_command(&metadata, write).ok()??).or_default().push(index);
         }
-        (shares.len() > 1).then(|| shares.into_values().collect())
+        (by_group.len() > 1).then(|| by_group.into_values().collect())
     }
 
-    /// Executes each share as a pipeline of its own, all concurrently.
-    async fn write_shares(
-        &self,
-        writes: &[Command],
-        shares: Vec<Vec<usize>>,
-        deadline: Instant,
-    ) -> Vec<Result<WriteOk>> {
-        let pipelines = shares.iter().map(|share| {
-            self.write_to_end(share.iter().map(|&index| writes[index].clone()).collect(), deadline)
-        });
-        let results = join_all(pipelines).await.into_iter().flatten();
-        let mut results: Vec<_> = shares.into_iter().flatten().zip(results).collect();
-        results.sort_by_key(|(index, _)| *index);
-        results.into_iter().map(|(_, result)| result).collect()
-    }
-
-    /// Executes all commands in order. The client cannot resume after a limit, because later commands of its pipeline have
-    /// taken effect in other groups. The replies therefore count towards its memory, like the output buffer in Redis.
-    async fn write_to_end(&self, writes: Vec<Command>, mut deadline: Instant) -> Vec<Result<WriteOk>> {
-        let (mut results, mut count) = (Vec::with_capacity(writes.len()), writes.len());
-        let mut charge = current_client_buffer();
-        while results.len() < writes.len() {
-            let next = &writes[results.len()..writes.len().min(results.len() + count)];
-            let mut done = self.write_segments(next, ReplicationMode::SemiSync, deadline).await;
-            let refused = first_refused_for_others(next, &done).filter(|_| next.len() > 1);
-            done.truncate(refused.unwrap_or(done.len()));
-            count = if refused.is_some() { 1 } else { writes.len().min(2 * count) };
-            if let Some(charge) = &mut charge {
-                charge.set(
-                    charge.bytes() + done.iter().flatten().map(|ok| ok.reply.data_bytes()).sum::<usize>(),
-                );
-            }
-            if done.iter().any(Result::is_ok) {
-                deadline = after_progress(deadline);
-            }
-            let is_unknown = |error: &Error| error.outcome == Some(Outcome::Unknown);
-            let must_stop = done.iter().any(|result| result.as_ref().is_err_and(is_unknown));
-            results.append(&mut done);
-            if must_stop {
-                results.resize(writes.len(), Err(after_unknown_outcome()));
-            }
-        }
-        results
-    }
-
-    /// Returns whether the writes may go to their groups as one unordered batch. Commands that return stored data cannot,
-    /// because large replies would interrupt it at a different command in each group.
+    /// Returns whether the settings relax the order of these writes. Those that return stored data are excluded,
+    /// because large replies would interrupt them at a different command in each group.
     fn may_reorder(&self, writes: &[Command]) -> bool {
+        mutant!(ReorderPipeline => return true);
         let is_exempt = |metadata: &ClusterMetadata| {
             let mut keys = writes.iter().flat_map(Command::keys);
             keys.all(|key| metadata.replication_of(key.namespace()) != ReplicationMode::Sync)
         };
-        let spans_groups =
-            |command: &&Command| matches!(self.router.group_of_keys(command.keys().map(Key::slot)), Ok(None));
         (!self.router.storage.config().ordered_pipelines
             || self.router.metadata.with(is_exempt) == Some(true))
             && !writes.iter().any(Command::may_return_data)
-            && writes.iter().filter(spans_groups).count() <= PIPELINE_UNORDERED_TXNS_MAX
     }
 
-    /// Executes a segment that spans groups, and records the results that are final. Returns `false` if it must be split.
+    /// Executes a segment that spans groups, and records the results that are final. If it is too large, returns the
+    /// number of commands for the next segment.
     async fn write_to_groups(
         &self,
         Segment { indexes, groups, bytes }: Segment,
         writes: &[Command],
         results: &mut WriteResults,
         deadline: Instant,
-    ) -> bool {
-        if !groups.is_empty() {
+    ) -> Option<usize> {
+        let alone = || self.coordinator.write_cross_group(&writes[indexes[0]], deadline);
+        let result = if groups.is_empty() {
+            alone().await
+        } else {
             let mut commands = Vec::with_capacity(indexes.len());
             for &index in &indexes {
                 match &writes[index] {
@@ -205,7 +216,7 @@ impl Requests {
             match self.coordinator.commit_segment(groups.into_vec(), commands, bytes, deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                     let mut replies = replies.into_iter();
-                    for index in indexes {
+                    for &index in &indexes {
                         let reply = match &writes[index] {
                             Command::Txn(txn) => {
                                 Reply::Many(replies.by_ref().take(txn.commands.len()).collect())
@@ -214,66 +225,83 @@ impl Requests {
                         };
                         results[index] = Some(Ok(WriteOk { group, time_ms, reply }));
                     }
-                    return true;
+                    return None;
                 }
-                Ok(_) if indexes.len() > 1 => return false,
-                // On its own, a transaction has a larger budget.
-                Ok(_) => {}
-                Err(error) if should_reroute(&error, deadline) => {
-                    self.router.await_table().await;
-                    return true;
-                }
-                Err(error) => {
-                    for index in indexes {
-                        results[index] = Some(Err(error.clone()));
-                    }
-                    return true;
-                }
+                Ok(_) => match retry_size(indexes.len(), BatchFault::OverBudget) {
+                    Some(smaller) => return Some(smaller),
+                    // On its own, a transaction has a larger budget.
+                    None => alone().await,
+                },
+                Err(error) => Err(error),
             }
+        };
+        match result {
+            Ok(written) => results[indexes[0]] = Some(Ok(written)),
+            Err(error) if should_reroute(&error, deadline) => self.router.await_table().await,
+            Err(error) => fail(&indexes, &error, results),
         }
-        let index = indexes[0];
-        results[index] = Some(self.write_cross_group(&writes[index], deadline).await);
-        true
+        None
     }
 
-    /// Decides which commands fail after a segment has failed as a whole with `error`.
+    /// Decides which commands fail after a segment has failed as a whole with `error`. Returns the number of commands
+    /// for the next segment, if that must be smaller.
     fn limit_failure(
         &self,
         error: Error,
         writes: &[Command],
         segment: Range<usize>,
         results: &mut WriteResults,
-    ) {
-        let rest = segment.end;
-        let has_failed = |index: &usize| matches!(&results[*index], Some(Err(own)) if *own == error);
-        let failed: Vec<usize> = segment.filter(has_failed).collect();
+    ) -> Option<usize> {
         match error.kind {
-            _ if error.outcome == Some(Outcome::Unknown) => {
-                results[rest..].fill(Some(Err(after_unknown_outcome())))
-            }
+            _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
             // The deadline is near, so later commands would only get an unknown outcome. After a full disk, the caller
             // may repeat the reads, which it could not if later writes had taken effect.
             ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving | ErrorKind::DiskFull => {
-                results[rest..].fill(Some(Err(error)))
+                fail_pending(results, &error);
             }
-            // Only the commands that need the most memory in the full group fail. The others are sent again.
+            // Only the commands that store data in the full group fail. The others are sent again.
             ErrorKind::QuotaExceeded => {
-                let growth_in_group = |index: usize| {
-                    let mut groups = writes[index].keys().map(|key| self.router.group_of(key.slot()).ok());
-                    let is_in_group = groups.any(|group| group == error.group);
-                    is_in_group.then(|| writes[index].growth())
+                let has_failed = |index: &usize| matches!(&results[*index], Some(Err(own)) if *own == error);
+                let needs_memory = |index: &usize| {
+                    let mut groups = writes[*index].keys().map(|key| self.router.group_of(key.slot()).ok());
+                    writes[*index].growth() == Growth::Data && groups.any(|group| group == error.group)
                 };
-                let growths: Vec<_> = failed.iter().map(|&index| growth_in_group(index)).collect();
-                let most = growths.iter().max().copied().flatten();
-                for (index, growth) in failed.into_iter().zip(growths) {
-                    if growth < most {
-                        results[index] = None;
-                    }
+                let (causes, others): (Vec<usize>, Vec<usize>) =
+                    segment.filter(has_failed).partition(needs_memory);
+                let smaller = if causes.is_empty() {
+                    Some(retry_size(others.len(), BatchFault::Refused)?)
+                } else {
+                    None
+                };
+                for index in others {
+                    results[index] = None;
                 }
+                return smaller;
             }
             _ => {}
         }
+        None
     }
+}
+
+fn fail_pending(results: &mut WriteResults, error: &Error) {
+    for result in results {
+        result.get_or_insert_with(|| Err(error.clone()));
+    }
+}
+
+fn too_many_reply_bytes(reply_bytes: usize) -> Error {
+    let detail = format!(
+        "the other replies of this batch contain {reply_bytes} bytes, and the limit is {WRITE_BATCH_REPLY_BYTES_MAX}; \
+         send this write in another batch"
+    );
+    Error::not_applied(ErrorKind::TooLarge, detail)
+}
+
+/// Returns the error for writes that would overtake an earlier one, which may still be applied.
+fn after_unknown_outcome() -> Error {
+    let detail = "not executed, because an earlier write of the batch has an unknown outcome; try again";
+    Error::not_applied(ErrorKind::Timeout, detail)
 }
 
 /// Returns the longest prefix of the `pending` commands that can take effect in one step. It has at least one command.
@@ -346,7 +374,9 @@ fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few
 /// reject all other commands too.
 fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
-        Command::Txn(txn) if txn.watched.is_empty() => &txn.commands[..],
+        Command::Txn(txn) if txn.watched.is_empty() && !txn.is_measured && !has_staged_value(txn) => {
+            &txn.commands[..]
+        }
         other => slice::from_ref(other),
     };
     commands.iter().all(|command| command.can_be_nested() && !command.may_be_too_costly())

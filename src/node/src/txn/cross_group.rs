@@ -1,12 +1,10 @@
-//! Executes a command whose keys are in several groups, as a user of the [`Coordinator`](super::Coordinator).
+//! Executes a command whose keys are in several groups, as a user of the [`Coordinator`].
 
 use std::collections::BTreeMap;
 
 use quorate_base::key::Key;
-use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
-use quorate_common::namespace::ReplicationMode;
+use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_state::command::{
     Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn, TxnId,
@@ -15,71 +13,32 @@ use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_util::random;
 use tokio::time::Instant;
 
-use super::optimistic::OptimisticTxn;
+use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
 use super::prepares::{Locking, Prepares};
-use super::{Attempt, CommitOptions, GroupShare, contention_timeout, not_applied};
+use super::{Attempt, CommitOptions, Coordinator, GroupShare, contention_timeout, not_applied};
+use crate::deadline::Deadline;
+use crate::errors::just_migrated;
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
 use crate::reads::fetch::Fetched;
-use crate::requests::Requests;
-use crate::routing::should_reroute;
-use crate::{Delegation, Latches, Node, Read, ReadOk, WriteOk};
+use crate::{Latches, Read, ReadOk, WriteOk};
 
-impl Node {
-    /// Commits a transaction, and releases its latches.
-    ///
-    /// With latches, the commit does not wait for keys that others have latched or locked, because that could deadlock. With
-    /// a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
-    /// If a delegated commit is rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its
-    /// own part.
-    pub async fn commit(
-        &self,
-        mut txn: Txn,
-        latches: Option<Latches>,
-        delegation: Option<Delegation>,
-        deadline: Instant,
-    ) -> Result<WriteOk> {
-        let (requests, is_delegated) = (&self.inner.requests, delegation.is_some());
-        if mutant!(TrustLatches) && latches.is_some() && !is_delegated {
-            txn.watched.clear();
-        }
-        let is_divisible = || txn.commands.iter().all(|nested| requests.router.is_one_group(nested.keys()));
-        if is_delegated || latches.is_some() && is_divisible() {
-            let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
-            requests.writer.admission.check_rate_limits(namespace.into_iter())?;
-            let options = CommitOptions {
-                latch: latches.as_ref().map(|latches| latches.id),
-                prepare_by: None,
-                delegation,
-            };
-            let result = requests.coordinator.commit_as(&txn, options, deadline).await;
-            if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
-                requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
-                return result;
-            }
-        }
-        drop(latches);
-        self.write(Command::Txn(txn), deadline).await
-    }
-}
-
-impl Requests {
+impl Coordinator {
+    /// Executes a command in a transaction of its own. After a `moving` error, the caller routes it again.
     pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
-        loop {
-            let result = match command {
-                Command::Txn(txn)
-                    if txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys())) =>
-                {
-                    self.coordinator.commit(txn, deadline).await
-                }
-                Command::MoveElement(moved) => self.move_element(moved, deadline).await,
-                other => Box::pin(self.commit_optimistically(other, deadline)).await,
-            };
-            // A slot migration may change which execution path applies, so choose again on retry.
-            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
-                return result;
+        let optimistic = OptimisticTxn::new(self, Deadline::new(deadline));
+        match command {
+            Command::Txn(txn) if self.is_divisible(txn) => self.commit(txn, deadline).await,
+            Command::MoveElement(moved) => self.move_element(moved, deadline).await,
+            _ => {
+                let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
+                Box::pin(optimistic.run(work)).await
             }
-            self.router.await_table().await;
         }
+    }
+
+    /// Returns whether each command of a transaction has its keys in one group.
+    pub(crate) fn is_divisible(&self, txn: &Txn) -> bool {
+        txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys()))
     }
 
     /// Moves an element to a collection in another group. The source prepares the removal and returns the
@@ -90,17 +49,12 @@ impl Requests {
             let (from, to) =
                 (self.router.group_of(moved.from.slot())?, self.router.group_of(moved.to.slot())?);
             if from == to {
-                // After a slot migration, both keys are now in the same group.
-                drop(latches);
-                let command = [Command::MoveElement(moved.clone())];
-                return Box::pin(self.write_many(&command, ReplicationMode::Sync, deadline))
-                    .await
-                    .swap_remove(0);
+                return Err(just_migrated());
             }
             let latch = latches.as_ref().map(|latches| latches.id);
             let locking = Locking { conflicts: u32::from(from < to), latch, prepare_by: None };
             let id = TxnId(random::bits128());
-            let prepares = Prepares::begin(&self.coordinator, id, vec![from, to], locking, deadline).await?;
+            let prepares = Prepares::begin(self, id, vec![from, to], locking, deadline).await?;
             let take = GroupShare { commands: vec![moved.pop_command()], ..GroupShare::default() };
             let mut results = vec![prepares.prepare(from, &take, false).await];
             let taken = results[0].as_ref().ok().and_then(|taken| taken.replies.first());
@@ -119,77 +73,15 @@ impl Requests {
             };
             match attempt {
                 Attempt::Finished(result) => return result,
-                Attempt::Leaderless(group, error) => {
-                    self.coordinator.await_leader(group, error, deadline).await?
-                }
+                Attempt::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
                 Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
                 // The groups may be out of order here, so waiting for the lock could deadlock. Latches are in order.
                 Attempt::Retry => {
                     drop(latches.take());
-                    latches = Some(
-                        self.coordinator.latch(&[moved.from.clone(), moved.to.clone()], deadline).await?,
-                    );
+                    latches = Some(self.latch(&[moved.from.clone(), moved.to.clone()], deadline).await?);
                 }
                 Attempt::Moving(group) => self.router.await_move(group, deadline).await?,
             }
-        }
-    }
-
-    /// Executes a command optimistically.
-    ///
-    /// A large collection is staged first. Further rounds send what has changed meanwhile, so that the keys are latched
-    /// only for a short last round.
-    async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
-        let keys: Vec<Key> = command.keys().cloned().collect();
-        let (mut optimistic, mut fetched, mut rounds) =
-            (OptimisticTxn::new(self, deadline), BTreeMap::new(), 0);
-        loop {
-            if let Command::Idempotent(once) = command
-                && let Some(stored) = self.stored_reply(once, optimistic.deadline).await?
-            {
-                return Ok(stored);
-            }
-            let (mut scratch, mut watched) =
-                self.load_scratch(command, &mut fetched, &mut optimistic).await?;
-            let (reply, mut commands) = match command {
-                Command::Branch(branch) => choose_branch(&mut scratch, branch),
-                Command::Idempotent(once) => {
-                    let reply = scratch.run(&Command::Branch(once.branch.clone()));
-                    let mut commands = optimistic.changes_of(&scratch);
-                    commands.extend(once.record_of(&reply, scratch.time_ms()).map(Command::Set));
-                    watched.push((once.reply_key.clone(), Condition::Absent));
-                    (reply, commands)
-                }
-                other => (scratch.run(other), optimistic.changes_of(&scratch)),
-            };
-            if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
-                rounds += 1;
-                if rounds >= CATCH_UP_ROUNDS_MAX {
-                    optimistic.latch(&keys).await?;
-                }
-                continue;
-            }
-            let latch = optimistic.latches.as_ref().map(|latches| latches.id);
-            let txn =
-                Txn { is_measured: !matches!(command, Command::Branch(_)), ..Txn::new(watched, commands) };
-            let options = CommitOptions { latch, ..CommitOptions::default() };
-            let written = self.coordinator.commit_as(&txn, options, optimistic.deadline).await?;
-            let Some(written) = optimistic.unless_conflict(written) else {
-                optimistic.latch(&keys).await?;
-                continue;
-            };
-            let reply = match (written.reply, reply) {
-                (Reply::Many(replies), Reply::Branched { succeeded, .. })
-                    if matches!(command, Command::Branch(_)) =>
-                {
-                    Reply::Branched { succeeded, replies }
-                }
-                (Reply::Many(_), reply) => {
-                    reply.shifted(written.time_ms.wrapping_sub(scratch.time_ms()) as i64)
-                }
-                (rejected, _) => rejected,
-            };
-            return Ok(WriteOk { reply, ..written });
         }
     }
 
@@ -228,7 +120,7 @@ impl Requests {
         let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = self
             .reader
-            .read_many(&reads, optimistic.deadline)
+            .read_many(&reads, optimistic.deadline.at())
             .await
             .into_iter()
             .collect::<Result<Vec<ReadOk>>>();
@@ -252,6 +144,64 @@ impl Requests {
             scratch.add(&key, found.entry, found.time_ms);
         }
         Ok((scratch, watched))
+    }
+}
+
+/// A command whose writes in one group depend on its reads in another.
+///
+/// A large collection is staged first. Further attempts send what has changed meanwhile, so that the keys are
+/// latched only for a short last one.
+struct DependentWrite<'a> {
+    command: &'a Command,
+    /// The collections that came from other nodes.
+    fetched: BTreeMap<Key, Option<Fetched>>,
+    catch_ups: usize,
+}
+
+impl OptimisticWork for DependentWrite<'_> {
+    type Output = WriteOk;
+    type Error = Error;
+
+    async fn attempt(&mut self, optimistic: &mut OptimisticTxn<'_>) -> Result<Attempted<WriteOk>> {
+        let coordinator = optimistic.coordinator;
+        let command = self.command;
+        let conflict = || Attempted::Conflict(command.keys().cloned().collect());
+        if let Command::Idempotent(once) = command
+            && let Some(stored) = coordinator.stored_reply(once, optimistic.deadline.at()).await?
+        {
+            return Ok(Attempted::Done(stored));
+        }
+        let (mut scratch, mut watched) =
+            coordinator.load_scratch(command, &mut self.fetched, optimistic).await?;
+        let (reply, mut commands) = match command {
+            Command::Branch(branch) => choose_branch(&mut scratch, branch),
+            Command::Idempotent(once) => {
+                let reply = scratch.run(&Command::Branch(once.branch.clone()));
+                let mut commands = optimistic.changes_of(&scratch);
+                commands.extend(once.record_of(&reply, scratch.time_ms()).map(Command::Set));
+                watched.push((once.reply_key.clone(), Condition::Absent));
+                (reply, commands)
+            }
+            other => (scratch.run(other), optimistic.changes_of(&scratch)),
+        };
+        if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
+            self.catch_ups += 1;
+            return Ok(if self.catch_ups < CATCH_UP_ROUNDS_MAX { Attempted::Staged } else { conflict() });
+        }
+        let is_branch = matches!(command, Command::Branch(_));
+        let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
+        let latch = optimistic.latches.as_ref().map(|latches| latches.id);
+        let options = CommitOptions { latch, ..CommitOptions::default() };
+        let written = coordinator.commit_as(&txn, options, optimistic.deadline.at()).await?;
+        let Some(written) = optimistic.unless_conflict(written) else { return Ok(conflict()) };
+        let reply = match (written.reply, reply) {
+            (Reply::Many(replies), Reply::Branched { succeeded, .. }) if is_branch => {
+                Reply::Branched { succeeded, replies }
+            }
+            (Reply::Many(_), reply) => reply.shifted(written.time_ms.wrapping_sub(scratch.time_ms()) as i64),
+            (rejected, _) => rejected,
+        };
+        Ok(Attempted::Done(WriteOk { reply, ..written }))
     }
 }
 

@@ -9,13 +9,13 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{ProposalTag, Replies, Reply};
 use tokio::time::Instant;
 
-use crate::Node;
+use super::Coordinator;
+use crate::writes::Writer;
 use crate::writes::proposal::PendingProposal;
 
 /// A proposal of this node that another node may commit. The group keeps its result until this is dropped.
-#[derive(Debug)]
 pub struct DelegatedProposal<'a> {
-    node: &'a Node,
+    writer: &'a Writer,
     group: GroupId,
     pending: PendingProposal<'a>,
 }
@@ -40,8 +40,7 @@ impl DelegatedProposal<'_> {
     /// # Errors
     /// With an unknown outcome, if the group does not respond before the deadline.
     pub async fn recover(&self, deadline: Instant) -> Result<Option<Bytes>> {
-        let recovered =
-            self.node.inner.requests.writer.recover(self.group, self.pending.id(), deadline).await?;
+        let recovered = self.writer.recover(self.group, self.pending.id(), deadline).await?;
         let Some(Replies { mut replies, .. }) = recovered else { return Ok(None) };
         match replies.pop() {
             Some(Reply::Recovered(result)) => Ok(Some(result)),
@@ -53,9 +52,9 @@ impl DelegatedProposal<'_> {
     }
 }
 
-impl Node {
+impl Coordinator {
     /// Begins a proposal in a group, for another node to commit.
-    pub fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
-        DelegatedProposal { node: self, group, pending: self.inner.requests.writer.proposals.begin(group) }
+    pub(crate) fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
+        DelegatedProposal { writer: &self.writer, group, pending: self.writer.proposals.begin(group) }
     }
 }

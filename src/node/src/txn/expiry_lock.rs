@@ -15,10 +15,11 @@ use quorate_state::map::ValuePart;
 use quorate_util::random;
 use tokio::time::Instant;
 
+use super::Coordinator;
 use super::heartbeat::HeartbeatSender;
 use super::resolver::Resolver;
 use crate::writes::DecidedTxn;
-use crate::{Consistency, Latches, Node, ReadOk};
+use crate::{Consistency, Latches, ReadOk};
 
 /// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when it is dropped.
 pub struct ExpiryLock {
@@ -43,7 +44,7 @@ impl Drop for ExpiryLock {
     }
 }
 
-impl Node {
+impl Coordinator {
     /// Locks latched keys, and returns their entries without the elements of large collections. A later read would wait for
     /// the lock. The keys of a group that refuses the lock are left out.
     ///
@@ -55,24 +56,23 @@ impl Node {
         latches: &Latches,
         deadline: Instant,
     ) -> Result<(ExpiryLock, Vec<(Key, ReadOk)>)> {
-        let requests = &self.inner.requests;
         let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
         for key in keys {
-            by_group.entry(requests.router.group_of(key.slot())?).or_default().push(key.clone());
+            by_group.entry(self.router.group_of(key.slot())?).or_default().push(key.clone());
         }
         let id = TxnId(random::bits128());
         let lock = ExpiryLock {
-            resolver: requests.resolver.clone(),
+            resolver: self.resolver.clone(),
             id,
             groups: by_group.keys().copied().collect(),
-            _heartbeats: requests.resolver.send_txn_heartbeats(id),
+            _heartbeats: self.resolver.send_txn_heartbeats(id),
         };
         let mut entries = Vec::with_capacity(keys.len());
         for (group, keys) in by_group {
             let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
             let txn = Txn::new(Vec::new(), keys.iter().map(get).collect());
             let lock = Batch::new(&[Command::Prepare(Prepare::lock(id, txn))]).with_latch(Some(latches.id));
-            let Ok(mut prepared) = requests.writer.write_group(group, lock, deadline).await else { continue };
+            let Ok(mut prepared) = self.writer.write_group(group, lock, deadline).await else { continue };
             let Some(Reply::Many(replies)) = prepared.replies.pop() else { continue };
             for (key, reply) in keys.into_iter().zip(replies) {
                 let Reply::Found(Some(entry)) = reply else { continue };

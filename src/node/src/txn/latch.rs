@@ -19,8 +19,8 @@ use crate::deadline::{deadline_in, left, millis_until};
 use crate::errors::contention_timeout;
 use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadline};
+use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
-use crate::{Node, rpc};
 
 /// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.
 pub(crate) type LatchRequest = (GroupId, LatchId, u64, Vec<Key>);
@@ -54,14 +54,6 @@ impl Drop for GroupLatch {
                     transport.call(leader, Lane::Control, rpc::LATCH, body, REQUEST_TIMEOUT_DEFAULT).await;
             });
         }
-    }
-}
-
-impl Node {
-    /// Latches keys, so that they stay unchanged between a read and [`Self::commit`]. The caller must hold no
-    /// other latches.
-    pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
-        self.inner.requests.coordinator.latch(keys, deadline).await
     }
 }
 

@@ -44,7 +44,7 @@ use tokio::time::Instant;
 use crate::WriteOk;
 use crate::errors::{contention_timeout, no_key, nothing_written};
 use crate::limits::{ROUTE_PAUSE, TXN_LARGE_BYTES};
-use crate::reads::Reader;
+use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
 use crate::writes::Writer;
@@ -100,28 +100,34 @@ enum Attempt {
 
 /// What a user of the commit driver asks for besides atomicity.
 #[derive(Debug, Default)]
-struct CommitOptions {
+pub(crate) struct CommitOptions {
     /// See [`Locking::latch`].
-    latch: Option<LatchId>,
+    pub(crate) latch: Option<LatchId>,
     /// See [`Locking::prepare_by`].
-    prepare_by: Option<Instant>,
+    pub(crate) prepare_by: Option<Instant>,
     /// The results to store for other nodes. Their group is a participant, even if it has none of the keys.
-    delegation: Option<Delegation>,
+    pub(crate) delegation: Option<Delegation>,
 }
 
 /// Commits transactions, and latches their keys.
 pub struct Coordinator {
     pub(crate) router: Arc<Router>,
     reader: Arc<Reader>,
+    views: Arc<Views>,
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
     segments: SegmentQueues,
 }
 
 impl Coordinator {
-    pub(crate) fn new(reader: Arc<Reader>, writer: Arc<Writer>, resolver: Arc<Resolver>) -> Self {
+    pub(crate) fn new(
+        reader: Arc<Reader>,
+        views: Arc<Views>,
+        writer: Arc<Writer>,
+        resolver: Arc<Resolver>,
+    ) -> Self {
         let router = writer.router.clone();
-        Self { router, reader, writer, resolver, segments: SegmentQueues::default() }
+        Self { router, reader, views, writer, resolver, segments: SegmentQueues::default() }
     }
 
     /// Executes a transaction, in a single log entry if all its keys are in one group.
@@ -131,7 +137,12 @@ impl Coordinator {
 
     /// Commits a transaction in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
     /// slot migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
-    async fn commit_as(&self, txn: &Txn, options: CommitOptions, deadline: Instant) -> Result<WriteOk> {
+    pub(crate) async fn commit_as(
+        &self,
+        txn: &Txn,
+        options: CommitOptions,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
         let CommitOptions { latch, prepare_by, delegation } = options;
         let retry_until = prepare_by.unwrap_or(deadline);
         let (mut locking, mut last_id) = (Locking { conflicts: 0, latch, prepare_by }, None);

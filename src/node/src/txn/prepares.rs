@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::heartbeat::HeartbeatSender;
 use super::{Attempt, Coordinator, GroupShare, not_applied};
 use crate::WriteOk;
-use crate::deadline::{after_progress, left};
+use crate::deadline::{Deadline, left};
 use crate::limits::{TXN_OVERDUE, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX, TXN_WAIT_PER_DELAY};
 use crate::writes::DecidedTxn;
 
@@ -39,7 +39,7 @@ pub(super) struct Prepares<'a> {
     /// A time that each participant had reached before the first prepare, in ms.
     start_times: BTreeMap<GroupId, u64>,
     locking: Locking,
-    deadline: Instant,
+    deadline: Deadline,
     _heartbeats: HeartbeatSender,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Prepares<'a> {
             start_times.insert(group, coordinator.time_of(group, deadline).await?);
         }
         let _heartbeats = coordinator.resolver.send_txn_heartbeats(id);
-        Ok(Self { coordinator, id, start_times, locking, deadline, _heartbeats })
+        Ok(Self { coordinator, id, start_times, locking, deadline: Deadline::new(deadline), _heartbeats })
     }
 
     /// Prepares the shares of all participants: in parallel, or after a conflict in order and until one fails.
@@ -76,7 +76,7 @@ impl<'a> Prepares<'a> {
             }
             // The segments of pipelines are small, and have deadlines that other clients depend on.
             if self.locking.prepare_by.is_none() && share.is_large() {
-                self.deadline = after_progress(self.deadline);
+                self.deadline.renew();
             }
         }
         results
@@ -97,7 +97,7 @@ impl<'a> Prepares<'a> {
         loop {
             let batch = batch.clone().with_patience(Some(left(give_up_at)));
             let Replies { time_ms, mut replies } =
-                match self.coordinator.writer.write_group(group, batch, self.deadline).await {
+                match self.coordinator.writer.write_group(group, batch, self.deadline.at()).await {
                     Ok(response) => response,
                     Err(error) if error.kind == ErrorKind::NoLeader && !is_unknown(&error) => {
                         return Err(Attempt::Leaderless(group, error));
@@ -127,7 +127,7 @@ impl<'a> Prepares<'a> {
     /// Returns how long a prepare may wait for its keys.
     fn patience(&self, has_locks: bool) -> Duration {
         let Locking { conflicts, latch, prepare_by } = self.locking;
-        let remaining = left(prepare_by.unwrap_or(self.deadline));
+        let remaining = left(prepare_by.unwrap_or(self.deadline.at()));
         if latch.is_some() {
             Duration::ZERO
         } else if !has_locks || mutant!(TxnDeadlock) {

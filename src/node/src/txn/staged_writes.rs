@@ -10,6 +10,7 @@ use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
+use crate::deadline::Deadline;
 use crate::writes::Writer;
 use crate::writes::large_command::unstaged_bytes_max;
 use crate::writes::staging::Staged;
@@ -32,7 +33,7 @@ impl Drop for StagedWrite {
     }
 }
 
-pub(super) fn has_staged_value(txn: &Txn) -> bool {
+pub(crate) fn has_staged_value(txn: &Txn) -> bool {
     txn.commands
         .iter()
         .any(|command| matches!(command, Command::Set(set) if matches!(set.content, Content::Staged(_))))
@@ -45,7 +46,7 @@ impl Writer {
         &self,
         writes: &mut StagedWrites,
         commands: &mut [Command],
-        deadline: &mut Instant,
+        deadline: &mut Deadline,
     ) -> Result<u64> {
         let mut earlier = std::mem::take(&mut writes.0);
         let mut chunks = 0;

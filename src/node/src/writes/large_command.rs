@@ -17,7 +17,7 @@ use quorate_state::command::{
 use tokio::time::Instant;
 
 use super::Writer;
-use crate::deadline::after_progress;
+use crate::deadline::Deadline;
 use crate::limits::UNSTAGED_CHUNKS_MAX;
 use crate::metadata::META_GROUP;
 use crate::routing::too_large;
@@ -63,7 +63,8 @@ impl Writer {
             return self.write_entry(group, batch, deadline).await;
         };
         // Receiving and encoding the command may have used up much of the time.
-        let mut deadline = after_progress(deadline);
+        let mut deadline = Deadline::new(deadline);
+        deadline.renew();
         let mut head = batch.commands.clone();
         let tail = head.split_off(bytes.min(VALUE_BYTES_CEILING));
         let start = StageStart::Value { bytes: bytes as u64 };
@@ -72,7 +73,7 @@ impl Writer {
             Ok(staged) => staged,
             // A full node has no memory for the chunks, but must still accept a `DEL` of many keys.
             Err(error) if error.kind == ErrorKind::QuotaExceeded && runs_when_full => {
-                return self.write_entry(group, batch, deadline).await;
+                return self.write_entry(group, batch, deadline.at()).await;
             }
             Err(error) => return Err(error),
         };
@@ -82,7 +83,7 @@ impl Writer {
             .with_patience(batch.patience)
             .with_replication(batch.replication.min(ReplicationMode::SemiSync));
         drop(batch);
-        let written = self.write_entry(group, apply, deadline).await?;
+        let written = self.write_entry(group, apply, deadline.at()).await?;
         if !is_txn_step && written.replies == [Reply::Rejected(Rejection::Aborted)] {
             let detail =
                 format!("the transfer of a write of {bytes} bytes stalled and was aborted; try again");

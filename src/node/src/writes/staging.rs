@@ -16,8 +16,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Writer;
+use crate::deadline::Deadline;
 use crate::errors::nothing_written;
-use crate::limits::{STAGED_CHUNKS_IN_FLIGHT, STAGING_PROGRESS_TIMEOUT};
+use crate::limits::STAGED_CHUNKS_IN_FLIGHT;
 use crate::writes::DecidedTxn;
 
 /// A value that is being staged in a group. Keep it until the command that names it has finished: dropping it
@@ -70,7 +71,7 @@ impl Writer {
         group: GroupId,
         start: StageStart,
         mut writer: ValueWriter,
-        deadline: &mut Instant,
+        deadline: &mut Deadline,
     ) -> Result<Staged> {
         let mut staged = self.begin_staging(group, start);
         loop {
@@ -106,20 +107,20 @@ impl Writer {
         Staged { id, group, start, chunks, resolver: Some(self.resolver.clone()) }
     }
 
-    /// Sends the next chunks of a value, a few at a time, and waits until they are committed. After each step,
-    /// `deadline` is at least [`STAGING_PROGRESS_TIMEOUT`] away.
+    /// Sends the next chunks of a value, a few at a time, and waits until they are committed.
+    /// Each step renews `deadline`.
     pub(crate) async fn stage_chunks(
         &self,
         staged: &mut Staged,
         mut chunks: &[Bytes],
-        deadline: &mut Instant,
+        deadline: &mut Deadline,
     ) -> Result<()> {
         while !chunks.is_empty() {
             let window = &chunks[..chunks.len().min(STAGED_CHUNKS_IN_FLIGHT)];
-            let accepted = self.stage_window(staged, window, *deadline).await?;
+            let accepted = self.stage_window(staged, window, deadline.at()).await?;
             staged.chunks += accepted as u64;
             chunks = &chunks[accepted..];
-            *deadline = (*deadline).max(Instant::now() + STAGING_PROGRESS_TIMEOUT);
+            deadline.renew();
         }
         Ok(())
     }

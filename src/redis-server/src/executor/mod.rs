@@ -394,16 +394,11 @@ impl Executor<'_> {
             !run.needs_replies && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
-        let is_ordered = run.steps.len() == 1
-            || self.session.listener_kind == ListenerKind::Standalone
+        let is_ordered = self.session.listener_kind == ListenerKind::Standalone
             || run.writes.iter().any(Command::may_return_data);
-        let order = if is_ordered { Order::Pipeline } else { Order::PerGroup };
-        let written = if run.steps.len() == 1 && run.writes.len() > 1 {
-            // This `DEL` is too large for a transaction, and cannot resume halfway.
-            Completed { results: self.node.write_many(&run.writes, self.deadline).await, stop: None }
-        } else {
-            self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await
-        };
+        // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume halfway.
+        let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
+        let written = self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
             self.session.written_groups.insert(ok.group);

@@ -17,6 +17,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::error::{Error, ErrorKind};
+use quorate_node::deadline::Deadline;
 use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
 use quorate_node::{DelegatedProposal, Delegation};
 use quorate_state::command::ProposalTag;
@@ -133,8 +134,9 @@ pub(super) async fn run(
             Err(_) => return None,
         }
         // The writes may have been committed. The job may run again only if the group rules that out.
-        let recover_by = deadline.max(respond_by.min(Instant::now() + node.request_timeout()));
-        return recover(proposal.as_ref()?, steps.len(), recover_by).await;
+        let mut recover_by = Deadline::capped(deadline, respond_by);
+        recover_by.renew();
+        return recover(proposal.as_ref()?, steps.len(), recover_by.at()).await;
     }
     None
 }

@@ -116,12 +116,12 @@ pub(super) struct Overlay {
 impl Overlay {
     pub(super) fn new(
         node: ClusterNode,
-        optimistic: &mut OptimisticTxn<'_>,
+        optimistic: &OptimisticTxn<'_>,
         (actor, context): (Actor, Context),
         consistency: Consistency,
         keys_max: usize,
     ) -> Box<Self> {
-        let (scratch, deadline) = (optimistic.begin_attempt(clock::wall_ms()), optimistic.deadline);
+        let (scratch, deadline) = (optimistic.begin_attempt(clock::wall_ms()), optimistic.deadline.at());
         Box::new(Self {
             node,
             scratch,
@@ -242,7 +242,8 @@ impl Overlay {
 
     /// Loads latched hashes, and keeps their fields from expiring until the commit.
     pub(super) async fn lock_expiry(&mut self, hashes: &[Key], latches: &Latches) -> Result<(), Value> {
-        let (lock, entries) = self.node.lock_expiry(hashes, latches, self.deadline).await?;
+        let (lock, entries) =
+            self.node.requests().coordinator.lock_expiry(hashes, latches, self.deadline).await?;
         self.expiry_lock = Some(lock);
         for (key, found) in entries {
             self.add(key, found).await?;
@@ -635,7 +636,7 @@ impl Overlay {
     ) -> Result<bool> {
         let (latches, mut commands) = (optimistic.latches.take(), optimistic.changes_of(&self.scratch));
         optimistic.stage(&mut commands).await?;
-        let deadline = optimistic.deadline;
+        let deadline = optimistic.deadline.at();
         // The fence of a forwarded script expires, so its commit must not be arbitrarily late.
         if Instant::now() > commit_by {
             return Err(deadline_exceeded());

@@ -16,10 +16,12 @@ use quorate_commands::errors;
 use quorate_commands::lua::{Script, ScriptCall};
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
+use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
+use quorate_node::deadline::Deadline;
+use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_state::command::Condition;
-use quorate_util::outcome::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -211,7 +213,8 @@ impl ScriptScheduler {
             Ok(replies) => return replies,
             Err(error) => error,
         };
-        if job.steps.len() < 2 || errors::is_unknown(&error) {
+        let fault = if errors::is_unknown(&error) { BatchFault::Unknown } else { BatchFault::Refused };
+        if retry_size(job.steps.len(), fault).is_none() {
             return vec![error; job.steps.len()];
         }
         // The batch may have exceeded a limit, or one command may need an unavailable group. The outcome is
@@ -279,7 +282,7 @@ impl ScriptScheduler {
             }
             Err(failed) => failed,
         };
-        if failed.is_final || jobs.len() < 2 {
+        if retry_size(jobs.len(), failed.fault).is_none() {
             for client in clients {
                 let _ = client.send(Err(failed.reply.clone()));
             }
@@ -299,7 +302,7 @@ impl ScriptScheduler {
         jobs: &[Arc<ScriptJob>],
         contention: &mut Contention,
     ) -> Result<Vec<JobReplies>, BatchFailure> {
-        let (mut results, (publication, messages)) =
+        let CommittedBatch { mut results, publication, messages } =
             self.execute_with_retries(node, jobs, contention).await?;
         let counts = commit_order::publish(node, publication, &messages).await;
         for (job, replies) in jobs.iter().zip(&mut results) {
@@ -312,113 +315,158 @@ impl ScriptScheduler {
         Ok(results)
     }
 
-    /// Executes and commits the jobs, retrying after each conflict until the deadline. A retry latches the keys that
-    /// the earlier attempts accessed, so that other writers cannot starve it.
-    ///
-    /// Jobs that cannot write need only a snapshot of those keys, so they release the latches before they run.
+    /// Executes and commits the jobs, retrying after each conflict until the deadline.
     async fn execute_with_retries(
         &self,
         node: &ClusterNode,
         jobs: &[Arc<ScriptJob>],
         contention: &mut Contention,
-    ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
+    ) -> Result<CommittedBatch, BatchFailure> {
+        let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
+        if Instant::now() >= deadline {
+            return Err(timed_out().into());
+        }
+        let commit_by = deadline + SCRIPT_EXTENSION_MAX;
+        let batch = ScriptBatch {
+            scheduler: self,
+            node,
+            jobs,
+            contention,
+            commit_by,
+            keys: jobs.iter().flat_map(|job| job.keys()).cloned().collect(),
+            expiring_hashes: Vec::new(),
+            runs: 0,
+        };
+        let deadline = Deadline::capped(deadline, commit_by + node.request_timeout());
+        node.begin_optimistic(deadline).run(batch).await
+    }
+}
+
+/// Jobs that commit together, and what their earlier attempts have learned.
+struct ScriptBatch<'a> {
+    scheduler: &'a ScriptScheduler,
+    node: &'a ClusterNode,
+    jobs: &'a [Arc<ScriptJob>],
+    contention: &'a mut Contention,
+    /// The latest time at which the commit may begin.
+    commit_by: Instant,
+    /// The keys that the next attempt will probably access, and loads in one request.
+    keys: Vec<Key>,
+    expiring_hashes: Vec<Key>,
+    runs: usize,
+}
+
+struct CommittedBatch {
+    results: Vec<JobReplies>,
+    publication: Option<Publication>,
+    messages: Vec<Message>,
+}
+
+impl ScriptBatch<'_> {
+    fn conflict(&mut self, keys: Vec<Key>) -> Attempted<CommittedBatch> {
+        self.keys = keys;
+        Attempted::Conflict(self.keys.clone())
+    }
+}
+
+impl OptimisticWork for ScriptBatch<'_> {
+    type Output = CommittedBatch;
+    type Error = BatchFailure;
+
+    async fn attempt(
+        &mut self,
+        optimistic: &mut OptimisticTxn<'_>,
+    ) -> Result<Attempted<CommittedBatch>, BatchFailure> {
+        let Self { scheduler, node, jobs, commit_by, .. } = *self;
+        let is_first = optimistic.latches.is_none();
+        if is_first && *self.contention == Contention::Conflicted && node.spans_groups(&self.keys) {
+            self.keys.sort_unstable();
+            self.keys.dedup();
+            return Ok(Attempted::Conflict(self.keys.clone()));
+        }
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
         let is_read_only = jobs.iter().all(|job| job.is_read_only());
-        let mut consistency = if is_read_only { Consistency::Linearizable } else { Consistency::Local };
-        let (mut expiring_hashes, mut runs) = (Vec::new(), 0);
-        let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
-        let (mut optimistic, extended) = (node.begin_optimistic(deadline), deadline + SCRIPT_EXTENSION_MAX);
-        let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).cloned().collect();
+        let consistency =
+            if is_first && !is_read_only { Consistency::Local } else { Consistency::Linearizable };
+        let started_at = Instant::now();
+        let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
         let keys_max = jobs.iter().map(|job| job.keys_max()).max().unwrap_or(0);
+        let mut overlay = Overlay::new(node.clone(), optimistic, identity, consistency, keys_max);
+        if let Some(latches) = optimistic.latches.as_ref().filter(|_| !self.expiring_hashes.is_empty()) {
+            overlay.lock_expiry(&self.expiring_hashes, latches).await?;
+        }
+        overlay.load(std::mem::take(&mut self.keys)).await?;
+        // Jobs that cannot write need only a snapshot, so they release the latches before they run. A script that
+        // follows changing data to other keys each time never has a snapshot of them all.
+        if is_read_only && self.runs < READ_ONLY_RUNS_MAX {
+            if let Some(_latches) = optimistic.latches.take() {
+                overlay.fetch_omitted().await?;
+            }
+            if !overlay.is_snapshot() {
+                return Ok(self.conflict(overlay.into_keys()));
+            }
+        }
+        self.runs += 1;
+        let batch = jobs.to_vec();
+        // Unlike a script, a command always ends, so one on large values gets the time that it needs.
+        let is_long = jobs.iter().all(|job| job.has_only_commands())
+            && (overlay.has_large_collections() || jobs.iter().any(|job| job.is_slow_to_plan()));
+        if is_long {
+            overlay.set_deadline(commit_by);
+        }
+        let run_by = overlay.deadline();
+        let user = jobs[0].actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default();
+        let owner = Owner { user, is_long };
+        let executed = scheduler
+            .on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
+        let ((mut overlay, results), thread) = executed.await?;
+        // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
+        // earlier results may need those keys.
+        let mut _memory = None;
+        if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && optimistic.latches.is_none() {
+            let reserved = timeout_at(run_by, scheduler.results.acquire_many(owner, overlay.written_bytes()));
+            _memory = Some(reserved.await.map_err(|_| timed_out())?);
+        }
+        drop(thread);
+        if is_long {
+            optimistic.deadline.exclude(started_at.elapsed());
+        }
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
-        let not_committed = |reply| BatchFailure { reply, is_final: false };
-        if Instant::now() >= deadline {
-            return Err(not_committed(timed_out()));
+        let delegation = forward::delegation(jobs, &results)?;
+        if overlay.commit(watched, optimistic, delegation, commit_by).await? {
+            let (publication, messages) = overlay.take_messages();
+            return Ok(Attempted::Done(CommittedBatch { results, publication, messages }));
         }
-        if *contention == Contention::Conflicted && node.spans_groups(&keys) {
-            consistency = Consistency::Linearizable;
-            keys.sort_unstable();
-            keys.dedup();
-            optimistic.latch(&keys).await?;
+        // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction aborts.
+        if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline.at()).await.unwrap_or(true)
+        {
+            return Err(Value::NullArray.into());
         }
-        loop {
-            let started_at = Instant::now();
-            let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
-            let mut overlay = Overlay::new(node.clone(), &mut optimistic, identity, consistency, keys_max);
-            if let Some(latches) = optimistic.latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
-                overlay.lock_expiry(&expiring_hashes, latches).await.map_err(not_committed)?;
-            }
-            overlay.load(keys).await.map_err(not_committed)?;
-            // A script that follows changing data to other keys each time never has a snapshot of them all.
-            if is_read_only && runs < READ_ONLY_RUNS_MAX {
-                if let Some(_latches) = optimistic.latches.take() {
-                    overlay.fetch_omitted().await.map_err(not_committed)?;
-                }
-                if !overlay.is_snapshot() {
-                    keys = overlay.into_keys();
-                    optimistic.latch(&keys).await?;
-                    continue;
-                }
-            }
-            runs += 1;
-            let batch = jobs.to_vec();
-            // Unlike a script, a command always ends, so one on large values gets the time that it needs.
-            let is_long = jobs.iter().all(|job| job.has_only_commands())
-                && (overlay.has_large_collections() || jobs.iter().any(|job| job.is_slow_to_plan()));
-            if is_long {
-                overlay.set_deadline(extended);
-            }
-            let run_by = overlay.deadline();
-            let user = jobs[0].actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default();
-            let owner = Owner { user, is_long };
-            let executed =
-                self.on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
-            let ((mut overlay, results), thread) = executed.await.map_err(not_committed)?;
-            // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
-            // earlier results may need those keys.
-            let mut _memory = None;
-            if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && optimistic.latches.is_none() {
-                let reserved = timeout_at(run_by, self.results.acquire_many(owner, overlay.written_bytes()));
-                _memory = Some(reserved.await.map_err(|_| not_committed(timed_out()))?);
-            }
-            drop(thread);
-            if is_long {
-                optimistic.deadline += started_at.elapsed();
-            }
-            let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
-            if overlay.commit(watched, &mut optimistic, delegation, extended).await? {
-                return Ok((results, overlay.take_messages()));
-            }
-            optimistic.deadline = optimistic.deadline.min(extended);
-            // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
-            // aborts. Otherwise it is retried.
-            if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline).await.unwrap_or(true)
-            {
-                return Err(BatchFailure { reply: Value::NullArray, is_final: true });
-            }
-            *contention = Contention::Conflicted;
-            consistency = Consistency::Linearizable;
-            // The next attempt will probably access the same keys, so prefetch them in one request.
-            if !is_read_only || runs >= READ_ONLY_RUNS_MAX {
-                expiring_hashes = overlay.expiring_hashes();
-            }
-            keys = overlay.into_keys();
-            optimistic.latch(&keys).await?;
+        *self.contention = Contention::Conflicted;
+        if !is_read_only || self.runs >= READ_ONLY_RUNS_MAX {
+            self.expiring_hashes = overlay.expiring_hashes();
         }
+        Ok(self.conflict(overlay.into_keys()))
     }
 }
 
 /// A failure that affects a whole batch of jobs.
 struct BatchFailure {
     reply: Value,
-    /// Whether a retry would be useless or unsafe.
-    is_final: bool,
+    fault: BatchFault,
 }
 
 impl From<Error> for BatchFailure {
     fn from(error: Error) -> Self {
-        Self { reply: errors::to_reply(&error), is_final: error.outcome == Some(Outcome::Unknown) }
+        Self { reply: errors::to_reply(&error), fault: BatchFault::of(&error) }
+    }
+}
+
+/// A failure before the commit.
+impl From<Value> for BatchFailure {
+    fn from(reply: Value) -> Self {
+        Self { reply, fault: BatchFault::Refused }
     }
 }
 

@@ -1,0 +1,77 @@
+//! The part of the node API with which a protocol adapter runs transactions of its own, such as scripts.
+
+use quorate_base::key::Key;
+use quorate_base::{GroupId, mutant};
+use quorate_common::error::Result;
+use quorate_state::command::{Command, Txn};
+use tokio::time::Instant;
+
+use crate::deadline::Deadline;
+use crate::routing::should_reroute;
+use crate::txn::CommitOptions;
+use crate::{DelegatedProposal, Delegation, Latches, Node, OptimisticTxn, Read, ReadOk, WriteOk};
+
+impl Node {
+    /// Begins an optimistic transaction, whose attempts end with [`Self::commit`].
+    pub fn begin_optimistic(&self, deadline: Deadline) -> OptimisticTxn<'_> {
+        OptimisticTxn::new(&self.inner.requests.coordinator, deadline)
+    }
+
+    /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message if this node has
+    /// replicas of the keys and the values are small. A `local` read would also run a round to keep the staleness low.
+    pub async fn read_optimistically(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
+        let Some(found) = self.inner.requests.reader.read_own_replicas(&reads).await else {
+            return self.read_many(reads, deadline).await;
+        };
+        match self.admit_reads(&reads) {
+            Ok(()) => self.count_reads(&reads, found),
+            Err(error) => vec![Err(error); reads.len()],
+        }
+    }
+
+    /// Latches keys, so that they stay unchanged between a read and [`Self::commit`]. The caller must hold no
+    /// other latches.
+    pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
+        self.inner.requests.coordinator.latch(keys, deadline).await
+    }
+
+    /// Commits a transaction, and releases its latches.
+    ///
+    /// With latches, the commit does not wait for keys that others have latched or locked, because that could deadlock. With
+    /// a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
+    /// If a delegated commit is rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its
+    /// own part.
+    pub async fn commit(
+        &self,
+        mut txn: Txn,
+        latches: Option<Latches>,
+        delegation: Option<Delegation>,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        let (requests, is_delegated) = (&self.inner.requests, delegation.is_some());
+        if mutant!(TrustLatches) && latches.is_some() && !is_delegated {
+            txn.watched.clear();
+        }
+        if is_delegated || latches.is_some() && requests.coordinator.is_divisible(&txn) {
+            let namespace = txn.commands.iter().find_map(Command::key).map(Key::namespace);
+            requests.writer.admission.check_rate_limits(namespace.into_iter())?;
+            let options = CommitOptions {
+                latch: latches.as_ref().map(|latches| latches.id),
+                prepare_by: None,
+                delegation,
+            };
+            let result = requests.coordinator.commit_as(&txn, options, deadline).await;
+            if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
+                return result;
+            }
+        }
+        drop(latches);
+        self.write(Command::Txn(txn), deadline).await
+    }
+
+    /// Begins a proposal in a group, for another node to commit.
+    pub fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
+        self.inner.requests.coordinator.delegate(group)
+    }
+}
