@@ -58,7 +58,6 @@ pub mod wire;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -173,7 +172,6 @@ pub struct Group {
     snapshots: Snapshots,
     /// Guards the commit of this instance's snapshots. Closed when the replica stops.
     commit_guard: CommitGuard,
-    resolving: AtomicBool,
     tasks: Vec<AbortHandle>,
     task_monitor: TaskMonitor,
 }
@@ -268,17 +266,6 @@ impl Group {
     /// asynchronously.
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
         self.batcher.propose(batch).await
-    }
-
-    /// Claims the resolution of overdue transactions. If this returns `true`, the caller must call
-    /// [`Self::end_resolving`] afterwards.
-    pub fn begin_resolving(&self) -> bool {
-        !self.resolving.swap(true, Ordering::AcqRel)
-    }
-
-    /// Releases the claim on resolving overdue transactions.
-    pub fn end_resolving(&self) {
-        self.resolving.store(false, Ordering::Release);
     }
 
     /// Returns the leader's clock as this replica estimates it, in ms. `expires_in_ms` counts from it.

@@ -1,7 +1,6 @@
 //! Opens a replica: starts Raft from the log and the snapshot on disk, or reports what is missing.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -205,7 +204,6 @@ impl Group {
             latches,
             reads,
             commit_guard,
-            resolving: AtomicBool::new(false),
             tasks,
             task_monitor: monitor.clone(),
         };

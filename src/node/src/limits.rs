@@ -113,10 +113,11 @@ pub const TXN_START_TIME_AGE_MAX: Duration =
     Duration::from_millis(quorate_base::limits::TXN_DECIDED_WITHIN_MS / 2);
 /// Each prepare of at least this many bytes extends the deadline of its transaction.
 pub const TXN_LARGE_BYTES: usize = 256 << 10;
-/// The pause before each heartbeat of a cross-group transaction. Most transactions end before the first.
-pub const TXN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
-/// How long a heartbeat keeps a transaction from being overdue. It exceeds the longest stall that a node survives.
-pub const TXN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a coordinator waits for a participant before it checks with a read that the group is available.
+pub const TXN_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The group counts as unavailable if that read takes the request timeout divided by this number. That is longer than
+/// an election, and leaves time to repeat the requests that do not need the group.
+pub const TXN_PROBE_TIMEOUT_DIVISOR: u32 = 5;
 /// How often a group's leader checks for overdue cross-group transactions.
 pub const TXN_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
 /// Replaces [`TXN_OVERDUE_INTERVAL`] just after a node has failed.

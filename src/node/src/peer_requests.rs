@@ -36,13 +36,10 @@ impl Node {
                     async move { requests.coordinator.serve_latch(holder, request, responder).await },
                 );
             }
-            rpc::TXN_HEARTBEAT => {
-                self.inner
-                    .requests
-                    .resolver
-                    .txn_heartbeats
-                    .record(wire::decode(body, Decoder::value)?, from.node);
-                responder.send(Bytes::new());
+            rpc::TXN_IS_ACTIVE => {
+                let id = wire::decode(body, Decoder::value)?;
+                let is_active = self.inner.requests.resolver.active.contains(id);
+                responder.send(wire::encode(|out| put_value(out, &is_active)));
             }
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::deadline::Deadline;
 use crate::routing::should_reroute;
-use crate::txn::CommitOptions;
+use crate::txn::{CommitOptions, Work};
 use crate::{DelegatedProposal, Delegation, Latches, Node, OptimisticTxn, Read, ReadOk, WriteOk};
 
 impl Node {
@@ -60,7 +60,7 @@ impl Node {
                 prepare_by: None,
                 delegation,
             };
-            let result = requests.coordinator.commit_as(&txn, options, deadline).await;
+            let result = requests.coordinator.commit(Work::Txn(&txn), options, deadline).await;
             if is_delegated || !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
                 requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
                 return result;

@@ -22,9 +22,17 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
     Case { mutant, seed_limit, profile }
 }
 
-/// The mutants in the Redis server that the simulated workloads do not aim at. `.ci/full` runs an integration test for each.
-pub(super) const NOT_SIMULATED: [Mutant; 3] =
-    [Mutant::TrustDryRuns, Mutant::DeliverOnArrival, Mutant::SkipSuspectedNode];
+/// The mutants that the simulated workloads do not aim at. `.ci/full` runs a scripted test for each.
+pub(super) const NOT_SIMULATED: [Mutant; 8] = [
+    Mutant::TrustDryRuns,
+    Mutant::DeliverOnArrival,
+    Mutant::SkipSuspectedNode,
+    Mutant::AbortQueried,
+    Mutant::AbortUnknown,
+    Mutant::SnapshotOmitsQueries,
+    Mutant::CommitAfterAbort,
+    Mutant::BackupSkipsQuery,
+];
 
 /// One case for each of the other mutants.
 pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [

@@ -177,6 +177,16 @@ catalogue! {
         "a pop from several keys writes one of them without a condition on the others",
     71 ValidateScriptOnce "validate-script-once"
         "a read-only script validates its reads once, although it may have read a write intent",
+    72 AbortQueried "abort-queried"
+        "a coordinator aborts a transaction that a resolver has found prepared",
+    73 AbortUnknown "abort-unknown"
+        "a participant confirms the abort of a transaction that it does not know",
+    74 SnapshotOmitsQueries "snapshot-omits-queries"
+        "a snapshot forgets that a resolver has found a transaction prepared",
+    75 CommitAfterAbort "commit-after-abort"
+        "a coordinator commits after a late prepare, although its abort may have been applied",
+    76 BackupSkipsQuery "backup-skips-query"
+        "a backup includes a prepared transaction that its coordinator can still abort",
 }
 
 impl Mutant {
@@ -217,6 +227,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=71));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=76));
     }
 }

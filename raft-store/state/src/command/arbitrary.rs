@@ -234,6 +234,7 @@ fn commit_step() -> impl Strategy<Value = Command> {
         }),
         4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
         1 => id().prop_map(|id| Command::Resolve(Resolve { id })),
+        1 => id().prop_map(|id| Command::Abort(Abort { id })),
         3 => id().prop_map(|id| Command::Forget(Forget { ids: vec![id] })),
     ]
 }

@@ -313,7 +313,10 @@ impl Command {
     /// Returns whether the command settles the outcome of a cross-group transaction or of a proposal, or deletes a
     /// commit record. Such a command never waits, and is accepted when memory or disk is full.
     pub fn settles_outcome(&self) -> bool {
-        matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_) | Self::Recover(_))
+        matches!(
+            self,
+            Self::Finish(_) | Self::Resolve(_) | Self::Abort(_) | Self::Forget(_) | Self::Recover(_)
+        )
     }
 
     /// Returns whether the command only sets keys and succeeds whatever their current values, provided that

@@ -100,7 +100,7 @@ pub use store::{Store, StoreQuery};
 pub use tags::{InvalidTags, Tags};
 pub(crate) use tags::{are_tags, tags_in};
 pub use txn::Txn;
-pub use txn_decision::{Forget, Resolve};
+pub use txn_decision::{Abort, Forget, Resolve};
 pub use txn_prepare::{Finish, Prepare, TxnId, is_cleanup};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub use value_compression::CompressionThreshold;
@@ -168,6 +168,8 @@ commands! {
     Finish,
     /// Cross-group commit: query the state of a transaction, aborting it if it is not prepared.
     Resolve,
+    /// Cross-group commit: abort a prepared transaction, unless a resolver has queried it.
+    Abort,
     /// Cross-group commit: delete commit records that are no longer needed.
     Forget,
     /// Name the keyspace events of a key, within a transaction.

@@ -1,4 +1,4 @@
-//! The steps of a cross-group commit that concern its records: `resolve` and `forget`.
+//! The steps of a cross-group commit that concern its outcome: `resolve`, `abort` and `forget`.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::map::TtlMap;
 ///
 /// | Reply | Meaning |
 /// |---|---|
-/// | [`Reply::Done`] | It is prepared here, so its outcome depends on the other participants |
+/// | [`Reply::Done`] | It is prepared here, so its outcome depends on the other participants. [`Abort`] fails from now on |
 /// | `Reply::Decided(true)` | It has committed |
 /// | `Reply::Decided(false)` | It is not prepared here, and from now on it never will be |
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,33 @@ impl CommandKind for Resolve {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         Ok(map.txns.resolve(self.id, map.time_ms())?.map_or(Reply::Done, Reply::Decided))
+    }
+}
+
+/// Abort a transaction of which all participants may have prepared. Only its coordinator may send this, and only if it
+/// has not reported a commit.
+///
+/// | Reply | Meaning |
+/// |---|---|
+/// | `Reply::Decided(false)` | It is aborted. No [`Resolve`] has found it prepared here, so no resolver can commit it |
+/// | [`Reply::Done`] | Nothing has changed, and the transaction may have committed |
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Abort {
+    /// The transaction ID.
+    pub id: TxnId,
+}
+
+impl CommandKind for Abort {
+    const TAG: u8 = 124;
+    const NAME: &str = "abort";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if !map.txns.can_abort(self.id) {
+            return Ok(Reply::Done);
+        }
+        map.finish_txn(self.id, false);
+        Ok(Reply::Decided(false))
     }
 }
 

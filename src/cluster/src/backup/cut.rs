@@ -60,8 +60,8 @@ impl PausedGroup {
 }
 
 impl GroupCut {
-    /// Returns the part of `group`, which is one of `all`. A transaction has committed exactly if all its
-    /// participants have prepared. One without participants is only a lock.
+    /// Returns the part of `group`, which is one of `all`. A transaction counts as committed if all its
+    /// participants have prepared; the caller checks the [`unconfirmed_commits`]. One without participants is only a lock.
     pub(super) fn of(group: GroupId, all: &BTreeMap<GroupId, PausedGroup>) -> Self {
         let own = &all[&group];
         let mut committed = BTreeSet::new();
@@ -77,4 +77,20 @@ impl GroupCut {
     pub(super) fn has_committed(&self, id: TxnId) -> bool {
         self.committed.contains(&JsonTxnId::from(id)) && !mutant!(BackupIgnoresPrepared)
     }
+}
+
+/// Returns the transactions that the cut includes although no group has committed them yet, with their participants.
+pub(super) fn unconfirmed_commits(all: &BTreeMap<GroupId, PausedGroup>) -> BTreeMap<TxnId, Vec<GroupId>> {
+    let mut unconfirmed = BTreeMap::new();
+    for (&group, own) in all {
+        let cut = GroupCut::of(group, all);
+        for (id, participants) in &own.prepared {
+            if cut.committed.contains(id) && !all.values().any(|other| other.commit_records.contains(id)) {
+                let JsonTxnId(high, low) = *id;
+                unconfirmed
+                    .insert(TxnId(u128::from(high) << u64::BITS | u128::from(low)), participants.clone());
+            }
+        }
+    }
+    unconfirmed
 }

@@ -226,9 +226,19 @@ impl Backups {
             view.is_bulk = true;
             Ok::<_, Error>(Some(((group, info), (group, view))))
         });
+        // Until a resolver has queried the participants, the coordinator can still abort. The queries wait for the end
+        // of the pause, so that they precede the deletion of the commit records.
+        let unconfirmed = cut::unconfirmed_commits(&paused);
+        let mut queries = Vec::new();
+        for (&id, participants) in &unconfirmed {
+            mutant!(BackupSkipsQuery => break);
+            queries.push(self.requests.resolver.fetch_decision(id, participants));
+        }
         // All requests finish, so that every checkpoint is released if one fails.
-        let taken: Result<Option<Vec<_>>> = join_all(requests).await.into_iter().collect();
-        let Some(taken) = taken? else { return Ok(None) };
+        let (taken, decisions) = tokio::join!(join_all(requests), join_all(queries));
+        let taken: Result<Option<Vec<_>>> = taken.into_iter().collect();
+        let have_committed = decisions.iter().all(|decision| *decision == Some(true));
+        let Some(taken) = taken?.filter(|_| have_committed) else { return Ok(None) };
         let (groups, views) = taken.into_iter().unzip();
         let checkpoint = ClusterCheckpoint { backups: self.clone(), groups, views };
         Ok(checkpoint.has_each_slot_once().then_some(checkpoint))

@@ -392,9 +392,8 @@ impl<'a> Destination<'a> {
     ) -> Result<MigratedSlots> {
         let started_ms = self.time_ms;
         let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
-        // Without heartbeats, the source would abort a cut-over that takes a few more round trips.
-        let _heartbeats =
-            (!large.is_empty()).then(|| self.copier.requests.resolver.send_txn_heartbeats(self.id));
+        // Otherwise the source would abort a cut-over that takes a few more round trips.
+        let _active = (!large.is_empty()).then(|| self.copier.requests.resolver.active.begin(self.id));
         self.copy_large(&large, None).await?;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();

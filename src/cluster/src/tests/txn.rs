@@ -8,7 +8,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::Read;
 use quorate_state::command::{
-    Branch, Command, Condition, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
+    Abort, Branch, Command, Condition, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
 };
 use quorate_state::map::ValuePart;
 
@@ -158,12 +158,12 @@ async fn transfers_between_groups_keep_the_sum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
+async fn live_coordinator_keeps_a_prepared_transaction_from_being_aborted() {
     let single = SingleNode::start().await;
     let requests = &single.control().requests;
     let keys = one_of_each_group(&single.node);
     let (slow, abandoned) = (TxnId(1), TxnId(2));
-    let _heartbeats = requests.resolver.send_txn_heartbeats(slow);
+    let _active = requests.resolver.active.begin(slow);
     let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
     for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
         prepare(&single.node, id, key).await;
@@ -188,12 +188,12 @@ async fn groups_resolve_abandoned_transactions() {
     let keys = one_of_each_group(node);
     for (id, are_all_prepared) in [(TxnId(1), false), (TxnId(2), true)] {
         harness::write(node, set(&keys[0], "old")).await.unwrap();
-        let heartbeats = node.control.requests.resolver.send_txn_heartbeats(id);
+        let active = node.control.requests.resolver.active.begin(id);
         prepare(node, id, &keys[0]).await;
         if are_all_prepared {
             prepare(node, id, &keys[2]).await;
         }
-        drop(heartbeats);
+        drop(active);
         let expected = if are_all_prepared { ["new", "", "new"] } else { ["old", "", ""] };
         assert_eq!(values(node, &keys).await, some(&expected));
         if !are_all_prepared {
@@ -295,4 +295,22 @@ async fn commit_is_validated_after_a_leader_change_ends_its_latch() {
     harness::write(&node, set(&keys[0], "7")).await.unwrap();
     let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();
     assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_in_a_backup_can_no_longer_be_aborted() {
+    let single = SingleNode::start().await;
+    let requests = &single.control().requests;
+    let keys = one_of_each_group(&single.node);
+    let id = TxnId(1);
+    let _active = requests.resolver.active.begin(id);
+    for key in [&keys[0], &keys[2]] {
+        prepare(&single.node, id, key).await;
+    }
+    let _backup = single.node.backups().start(None, within(LONG)).await.unwrap();
+    for group in [1, 3] {
+        let abort = Batch::new(&[Command::Abort(Abort { id })]);
+        let response = requests.writer.write_group(group, abort, within(LONG)).await.unwrap();
+        assert_eq!(response.replies, [Reply::Done]);
+    }
 }

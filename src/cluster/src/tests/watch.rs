@@ -281,7 +281,7 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
     let mut watcher = node.watches().watch(WatchSpec { prefix: Vec::new(), ..everything() }, None);
     watcher.begin().await;
     let mut next = async || timeout(LONG, watcher.next()).await.unwrap();
-    let heartbeats = node.control.requests.resolver.send_txn_heartbeats(id);
+    let active = node.control.requests.resolver.active.begin(id);
     prepare(node, id, &keys[0]).await;
     prepare(node, id, &keys[2]).await;
     let committed = Instant::now();
@@ -291,14 +291,14 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
     }
 
     write(node, super::txn::set(&keys[1], "unrelated")).await.unwrap();
-    let (mut heartbeats, mut changes) = (Some(heartbeats), 0);
+    let (mut active, mut changes) = (Some(active), 0);
     loop {
         assert!(committed.elapsed() < LONG, "the feed has stalled after {changes} changes");
         match next().await {
             WatchEvent::Changed(_) => {
                 changes += 1;
                 // The groups now resolve the transaction.
-                drop(heartbeats.take());
+                drop(active.take());
             }
             WatchEvent::Progress(at) if at >= committed => break,
             _ => {}

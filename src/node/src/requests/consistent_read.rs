@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::requests::Requests;
+use crate::txn::{CommitOptions, Work};
 use crate::{Read, ReadOk, WriteOk};
 
 impl Requests {
@@ -45,7 +46,8 @@ impl Requests {
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
             .collect();
-        let result = self.coordinator.commit(&Txn::new(Vec::new(), commands), deadline).await;
+        let txn = Txn::new(Vec::new(), commands);
+        let result = self.coordinator.commit(Work::Txn(&txn), CommitOptions::default(), deadline).await;
         let (group, time_ms, replies) = match result {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),

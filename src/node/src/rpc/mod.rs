@@ -27,8 +27,8 @@ pub const JOIN: Service = 19;
 pub(crate) const PUBSUB_QUERY: Service = 23;
 /// Acquires or releases a latch at the leader of a group.
 pub(crate) const LATCH: Service = 20;
-/// Reports that the sender is still coordinating a large cross-group transaction.
-pub(crate) const TXN_HEARTBEAT: Service = 22;
+/// Queries whether the receiver is coordinating a cross-group transaction.
+pub(crate) const TXN_IS_ACTIVE: Service = 22;
 /// Proposes a batch at the leader of its group.
 pub const WRITE: Service = 24;
 /// Executes a [`GroupRead`].

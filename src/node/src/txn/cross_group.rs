@@ -7,28 +7,27 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_state::command::{
-    Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn, TxnId,
+    Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
-use quorate_util::random;
 use tokio::time::Instant;
 
 use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
-use super::prepares::{Locking, Prepares};
-use super::{Attempt, CommitOptions, Coordinator, GroupShare, contention_timeout, not_applied};
+use super::{CommitOptions, Coordinator, Work, not_applied};
 use crate::deadline::Deadline;
-use crate::errors::just_migrated;
 use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
 use crate::reads::fetch::Fetched;
-use crate::{Latches, Read, ReadOk, WriteOk};
+use crate::{Read, ReadOk, WriteOk};
 
 impl Coordinator {
     /// Executes a command in a transaction of its own. After a `moving` error, the caller routes it again.
     pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
         let optimistic = OptimisticTxn::new(self, Deadline::new(deadline));
         match command {
-            Command::Txn(txn) if self.is_divisible(txn) => self.commit(txn, deadline).await,
-            Command::MoveElement(moved) => self.move_element(moved, deadline).await,
+            Command::Txn(txn) if self.is_divisible(txn) => {
+                self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await
+            }
+            Command::MoveElement(moved) => optimistic.run(moved).await,
             _ => {
                 let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
                 Box::pin(optimistic.run(work)).await
@@ -39,50 +38,6 @@ impl Coordinator {
     /// Returns whether each command of a transaction has its keys in one group.
     pub(crate) fn is_divisible(&self, txn: &Txn) -> bool {
         txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys()))
-    }
-
-    /// Moves an element to a collection in another group. The source prepares the removal and returns the
-    /// element; the destination then prepares its insertion.
-    async fn move_element(&self, moved: &MoveElement, deadline: Instant) -> Result<WriteOk> {
-        let mut latches = None::<Latches>;
-        loop {
-            let (from, to) =
-                (self.router.group_of(moved.from.slot())?, self.router.group_of(moved.to.slot())?);
-            if from == to {
-                return Err(just_migrated());
-            }
-            let latch = latches.as_ref().map(|latches| latches.id);
-            let locking = Locking { conflicts: u32::from(from < to), latch, prepare_by: None };
-            let id = TxnId(random::bits128());
-            let prepares = Prepares::begin(self, id, vec![from, to], locking, deadline).await?;
-            let take = GroupShare { commands: vec![moved.pop_command()], ..GroupShare::default() };
-            let mut results = vec![prepares.prepare(from, &take, false).await];
-            let taken = results[0].as_ref().ok().and_then(|taken| taken.replies.first());
-            // Without an element, the destination never prepares, so the transaction aborts.
-            if let Some((condition, give)) = taken.and_then(|reply| moved.push_command(reply)) {
-                let give =
-                    GroupShare { watched: vec![condition], commands: vec![give], ..GroupShare::default() };
-                results.push(prepares.prepare(to, &give, true).await);
-            }
-            let attempt = match prepares.conclude(results) {
-                Ok(mut responses) => {
-                    let Replies { time_ms, mut replies } = responses.swap_remove(0);
-                    return Ok(WriteOk { group: from, time_ms, reply: replies.pop().unwrap_or(Reply::Done) });
-                }
-                Err(attempt) => attempt,
-            };
-            match attempt {
-                Attempt::Finished(result) => return result,
-                Attempt::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
-                Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
-                // The groups may be out of order here, so waiting for the lock could deadlock. Latches are in order.
-                Attempt::Retry => {
-                    drop(latches.take());
-                    latches = Some(self.latch(&[moved.from.clone(), moved.to.clone()], deadline).await?);
-                }
-                Attempt::Moving(group) => self.router.await_move(group, deadline).await?,
-            }
-        }
     }
 
     /// Returns the stored reply of an idempotent request or its refusal, or `None` if the request may be executed.
@@ -147,6 +102,19 @@ impl Coordinator {
     }
 }
 
+/// A move reads under the lock of its first prepare, so it copies neither collection.
+impl OptimisticWork for &MoveElement {
+    type Output = WriteOk;
+    type Error = Error;
+
+    async fn attempt(&mut self, optimistic: &mut OptimisticTxn<'_>) -> Result<Attempted<WriteOk>> {
+        Ok(match optimistic.commit(Work::Move(self)).await? {
+            Some(written) => Attempted::Done(written),
+            None => Attempted::Conflict(vec![self.from.clone(), self.to.clone()]),
+        })
+    }
+}
+
 /// A command whose writes in one group depend on its reads in another.
 ///
 /// A large collection is staged first. Further attempts send what has changed meanwhile, so that the keys are
@@ -190,10 +158,7 @@ impl OptimisticWork for DependentWrite<'_> {
         }
         let is_branch = matches!(command, Command::Branch(_));
         let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
-        let latch = optimistic.latches.as_ref().map(|latches| latches.id);
-        let options = CommitOptions { latch, ..CommitOptions::default() };
-        let written = coordinator.commit_as(&txn, options, optimistic.deadline.at()).await?;
-        let Some(written) = optimistic.unless_conflict(written) else { return Ok(conflict()) };
+        let Some(written) = optimistic.commit(Work::Txn(&txn)).await? else { return Ok(conflict()) };
         let reply = match (written.reply, reply) {
             (Reply::Many(replies), Reply::Branched { succeeded, .. }) if is_branch => {
                 Reply::Branched { succeeded, replies }

@@ -16,7 +16,7 @@ use quorate_util::random;
 use tokio::time::Instant;
 
 use super::Coordinator;
-use super::heartbeat::HeartbeatSender;
+use super::active::ActiveTxn;
 use super::resolver::Resolver;
 use crate::writes::DecidedTxn;
 use crate::{Consistency, Latches, ReadOk};
@@ -26,7 +26,7 @@ pub struct ExpiryLock {
     resolver: Arc<Resolver>,
     id: TxnId,
     groups: Vec<GroupId>,
-    _heartbeats: HeartbeatSender,
+    _active: ActiveTxn,
 }
 
 impl ExpiryLock {
@@ -65,7 +65,7 @@ impl Coordinator {
             resolver: self.resolver.clone(),
             id,
             groups: by_group.keys().copied().collect(),
-            _heartbeats: self.resolver.send_txn_heartbeats(id),
+            _active: self.resolver.active.begin(id),
         };
         let mut entries = Vec::with_capacity(keys.len());
         for (group, keys) in by_group {

@@ -8,21 +8,22 @@
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
 //! resolve the transaction themselves.
 
+pub mod active;
 mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
-pub(crate) mod heartbeat;
 pub(crate) mod latch;
 pub(crate) mod optimistic;
 pub(crate) mod pipeline;
 mod prepares;
 pub mod resolver;
+mod shares;
 pub(crate) mod staged_writes;
+mod votes;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use delegation::Delegation;
 use pipeline::SegmentQueues;
 use prepares::{Locking, Prepares};
@@ -32,70 +33,29 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery, LatchId};
-use quorate_state::command::{
-    Command, Condition, Delegated, ProposalTag, Rejection, Replies, Reply, Txn, TxnId,
-};
+use quorate_state::command::{Command, MoveElement, Rejection, Replies, Reply, Txn, TxnId};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use resolver::Resolver;
+use shares::{Failure, GroupShare, Shares, merge_replies};
 use staged_writes::has_staged_value;
 use tokio::time::Instant;
 
 use crate::WriteOk;
-use crate::errors::{contention_timeout, no_key, nothing_written};
-use crate::limits::{ROUTE_PAUSE, TXN_LARGE_BYTES};
+use crate::errors::{contention_timeout, just_migrated, no_key, nothing_written};
+use crate::limits::{ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
 use crate::writes::Writer;
-use crate::writes::large_command::unstaged_bytes_max;
 
-/// One group's share of a transaction: the conditions and commands on its keys.
-#[derive(Debug, Clone, Default)]
-struct GroupShare {
-    watched: Vec<(Key, Condition)>,
-    commands: Vec<Command>,
-    /// See [`Txn::is_measured`].
-    is_measured: bool,
-    /// See [`Txn::unlocks`].
-    unlocks: Option<TxnId>,
-    /// The index of each command in the full transaction.
-    indexes: Vec<usize>,
-    /// The results that the group stores for the nodes that have delegated their proposals.
-    results: Vec<(ProposalTag, Bytes)>,
-}
-
-impl GroupShare {
-    fn txn(&self) -> Txn {
-        let Self { is_measured, unlocks, .. } = *self;
-        Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
-    }
-
-    /// Makes a commit store the results of other nodes' proposals, if there are any.
-    fn with_results(&self, commit: Command) -> Command {
-        if self.results.is_empty() {
-            return commit;
-        }
-        Command::Delegated(Delegated { results: self.results.clone(), commit: Box::new(commit) })
-    }
-
-    /// Returns whether transferring and applying the share may take much longer than a usual step.
-    fn is_large(&self) -> bool {
-        let watched = self.watched.iter().map(|watched| size_of_val(watched) + watched.0.as_bytes().len());
-        watched.chain(self.commands.iter().map(Command::total_bytes)).sum::<usize>()
-            >= TXN_LARGE_BYTES.min(unstaged_bytes_max())
-    }
-}
-
-/// The result of one attempt to commit a transaction.
-enum Attempt {
-    Finished(Result<WriteOk>),
-    /// A key was locked by another transaction, or this one was aborted. Nothing was changed.
-    Retry,
-    /// A group did not own a slot. Nothing was changed.
-    Moving(GroupId),
-    /// A group had no reachable leader. Nothing was changed.
-    Leaderless(GroupId, Error),
+/// What the commit driver commits.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Work<'a> {
+    /// A transaction of which each command has its keys in one group.
+    Txn(&'a Txn),
+    /// The move of an element to another group.
+    Move(&'a MoveElement),
 }
 
 /// What a user of the commit driver asks for besides atomicity.
@@ -130,58 +90,97 @@ impl Coordinator {
         Self { router, reader, views, writer, resolver, segments: SegmentQueues::default() }
     }
 
-    /// Executes a transaction, in a single log entry if all its keys are in one group.
-    pub(crate) async fn commit(&self, txn: &Txn, deadline: Instant) -> Result<WriteOk> {
-        self.commit_as(txn, CommitOptions::default(), deadline).await
-    }
-
-    /// Commits a transaction in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
+    /// Commits work in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
     /// slot migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
-    pub(crate) async fn commit_as(
+    pub(crate) async fn commit(
         &self,
-        txn: &Txn,
+        work: Work<'_>,
         options: CommitOptions,
         deadline: Instant,
     ) -> Result<WriteOk> {
         let CommitOptions { latch, prepare_by, delegation } = options;
         let retry_until = prepare_by.unwrap_or(deadline);
-        let (mut locking, mut last_id) = (Locking { conflicts: 0, latch, prepare_by }, None);
+        let mut locking = Locking { conflicts: 0, latch, prepare_by };
+        let mut id = TxnId(random::bits128());
         loop {
-            let mut shares = self.shares(txn)?;
-            if let Some(Delegation { group, results }) = &delegation {
-                shares.entry(*group).or_default().results = results.clone();
-            }
-            let (&group, share) = shares.last_key_value().ok_or_else(no_key)?;
-            let attempt = if shares.len() == 1 && prepare_by.is_none() {
-                self.commit_in_group(group, share, latch, deadline).await
-            } else {
-                // The abort of an earlier attempt may still be in flight, and must not affect this one.
-                let id = last_id.filter(|_| mutant!(ReuseTxnId)).unwrap_or_else(|| TxnId(random::bits128()));
-                last_id = Some(id);
-                let mut prepares =
-                    Prepares::begin(self, id, shares.keys().copied().collect(), locking, deadline).await?;
-                let results = prepares.prepare_all(&shares).await;
-                match prepares.conclude(results) {
-                    Ok(replies) => return Ok(merge_replies(group, replies, shares.into_values())),
-                    Err(attempt) => attempt,
-                }
+            let attempt = match work {
+                Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
+                Work::Move(moved) => self.try_move(id, moved, locking, deadline).await,
             };
-            let rejected = |rejection| Ok(WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) });
-            match attempt {
-                Attempt::Finished(result) => return result,
+            let failure = match attempt {
+                Ok(written) => return Ok(written),
+                Err(failure) => failure,
+            };
+            let leaves_conflict_to_caller = match work {
                 // What a script has read is probably outdated by now.
-                Attempt::Retry if delegation.is_some() => return rejected(Rejection::Locked),
-                Attempt::Moving(_) if delegation.is_some() => return rejected(Rejection::NotOwner),
-                Attempt::Retry if Instant::now() >= retry_until => return Err(contention_timeout()),
+                Work::Txn(_) if delegation.is_some() => true,
                 // A staged value does not migrate with its slot, and only the caller can stage it again.
-                Attempt::Retry if locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)) => {
-                    return rejected(Rejection::Locked);
+                Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
+                // The groups may be out of order, so waiting for the lock could deadlock. Latches are in order.
+                Work::Move(_) => true,
+            };
+            match failure {
+                Failure::Rejected(rejected) => return Ok(rejected),
+                Failure::Error(error) => return Err(error),
+                Failure::Conflict(_) if Instant::now() >= retry_until => return Err(contention_timeout()),
+                Failure::Conflict(group) if leaves_conflict_to_caller => {
+                    return Ok(rejected(group, Rejection::Locked));
                 }
-                Attempt::Retry => locking.conflicts += 1,
-                Attempt::Moving(group) => self.router.await_move(group, retry_until).await?,
-                Attempt::Leaderless(group, error) => self.await_leader(group, error, retry_until).await?,
+                Failure::Conflict(_) => locking.conflicts += 1,
+                Failure::Moving(group) if delegation.is_some() => {
+                    return Ok(rejected(group, Rejection::NotOwner));
+                }
+                Failure::Moving(group) => self.router.await_move(group, retry_until).await?,
+                Failure::Leaderless(group, error) => self.await_leader(group, error, retry_until).await?,
+            }
+            // The abort of this attempt may still be in flight, and must not affect the next one.
+            if !mutant!(ReuseTxnId) {
+                id = TxnId(random::bits128());
             }
         }
+    }
+
+    async fn try_txn(
+        &self,
+        id: TxnId,
+        txn: &Txn,
+        delegation: Option<&Delegation>,
+        locking: Locking,
+        deadline: Instant,
+    ) -> Result<WriteOk, Failure> {
+        let mut shares = self.shares(txn)?;
+        if let Some(Delegation { group, results }) = delegation {
+            shares.entry(*group).or_default().results = results.clone();
+        }
+        let (&group, share) = shares.last_key_value().ok_or_else(no_key)?;
+        if shares.len() == 1 && locking.prepare_by.is_none() {
+            return self.commit_in_group(group, share, locking.latch, deadline).await;
+        }
+        let replies = Prepares::begin(self, id, &shares, locking, deadline).await?.commit(&shares).await?;
+        Ok(merge_replies(replies, &shares))
+    }
+
+    async fn try_move(
+        &self,
+        id: TxnId,
+        moved: &MoveElement,
+        locking: Locking,
+        deadline: Instant,
+    ) -> Result<WriteOk, Failure> {
+        let from = self.router.group_of(moved.from.slot())?;
+        let to = self.router.group_of(moved.to.slot())?;
+        if from == to {
+            return Err(just_migrated().into());
+        }
+        let participants = Shares::from([from, to].map(|group| (group, GroupShare::default())));
+        let locking = Locking { conflicts: u32::from(from < to), ..locking };
+        let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
+        let mut popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
+        Ok(WriteOk {
+            group: from,
+            time_ms: popped.time_ms,
+            reply: popped.replies.pop().unwrap_or(Reply::Done),
+        })
     }
 
     /// Commits a transaction of one group in a single log entry.
@@ -191,7 +190,7 @@ impl Coordinator {
         share: &GroupShare,
         latch: Option<LatchId>,
         deadline: Instant,
-    ) -> Attempt {
+    ) -> Result<WriteOk, Failure> {
         let command = share.with_results(Command::Txn(share.txn()));
         let modes = self
             .router
@@ -199,21 +198,19 @@ impl Coordinator {
             .with(|metadata| command.keys().map(|key| metadata.replication_of(key.namespace())).min());
         let replication = modes.flatten().unwrap_or_default().min(ReplicationMode::SemiSync);
         let batch = Batch::new(&[command]).with_latch(latch).with_replication(replication);
-        match self.writer.write_group(group, batch, deadline).await {
-            Ok(Replies { time_ms, mut replies }) => match replies.pop().unwrap_or(Reply::Done) {
-                Reply::Rejected(Rejection::Locked) => Attempt::Retry,
-                Reply::Rejected(Rejection::NotOwner) => Attempt::Moving(group),
-                reply => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
-            },
-            Err(error) => Attempt::Finished(Err(error)),
+        let Replies { time_ms, mut replies } = self.writer.write_group(group, batch, deadline).await?;
+        match replies.pop().unwrap_or(Reply::Done) {
+            Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),
+            Reply::Rejected(Rejection::NotOwner) => Err(Failure::Moving(group)),
+            reply => Ok(WriteOk { group, time_ms, reply }),
         }
     }
 
-    fn shares(&self, txn: &Txn) -> Result<BTreeMap<GroupId, GroupShare>> {
+    fn shares(&self, txn: &Txn) -> Result<Shares> {
         let from = |namespace| {
             self.router.metadata.with(|metadata| metadata.compress_min_bytes(namespace)).flatten()
         };
-        let mut shares: BTreeMap<GroupId, GroupShare> = BTreeMap::new();
+        let mut shares = Shares::new();
         for (key, condition) in &txn.watched {
             shares
                 .entry(self.router.group_of(key.slot())?)
@@ -222,9 +219,8 @@ impl Coordinator {
                 .push((key.clone(), *condition));
         }
         for (index, command) in txn.commands.iter().enumerate() {
-            let group = self.router.group_of_keys(command.keys().map(Key::slot))?.ok_or_else(|| {
-                Error::not_applied(ErrorKind::Moving, "a key's slot has just migrated; try again")
-            })?;
+            let group =
+                self.router.group_of_keys(command.keys().map(Key::slot))?.ok_or_else(just_migrated)?;
             let share = shares.entry(group).or_default();
             share.commands.push(command.with_compressed(&from).unwrap_or_else(|| command.clone()));
             share.indexes.push(index);
@@ -236,12 +232,23 @@ impl Coordinator {
     }
 
     /// Returns a recent lower bound on a group's time, in ms.
-    async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64> {
+    async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group)) {
             Some(time_ms) if time_ms > 0 => Ok(time_ms),
-            _ => self.read_time(group, deadline).await,
+            _ => self.probe(group, deadline.min(self.probe_deadline())).await,
         }
+    }
+
+    /// Checks that a group is available, and returns its time in ms.
+    async fn probe(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
+        self.read_time(group, deadline).await.map_err(|error| Failure::Leaderless(group, error))
+    }
+
+    /// Returns when a group counts as unavailable if it has not responded to a request that is sent now.
+    fn probe_deadline(&self) -> Instant {
+        let request_timeout = Duration::from_millis(self.router.storage.own_config.request_timeout);
+        Instant::now() + self.router.with_round_trips(request_timeout / TXN_PROBE_TIMEOUT_DIVISOR)
     }
 
     async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {
@@ -261,6 +268,10 @@ impl Coordinator {
     }
 }
 
+fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {
+    WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) }
+}
+
 fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
         // The attempt was aborted, so the client may retry at once. The cluster need not be down.
@@ -268,21 +279,4 @@ fn not_applied(mut error: Error) -> Error {
         error.detail = "nothing was changed, because one of the groups did not respond in time".to_owned();
     }
     nothing_written(error)
-}
-
-/// Merges the groups' replies into command order, converting their times to that of the last one, which is `group`.
-fn merge_replies(
-    group: GroupId,
-    responses: Vec<Replies>,
-    shares: impl Iterator<Item = GroupShare>,
-) -> WriteOk {
-    let time_ms = responses.last().map_or(0, |last| last.time_ms);
-    let mut all = Vec::new();
-    for (response, share) in responses.into_iter().zip(shares) {
-        let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
-        let replies = response.replies.into_iter().map(|reply| reply.shifted(by_ms));
-        all.extend(share.indexes.into_iter().zip(replies));
-    }
-    all.sort_by_key(|(index, _)| *index);
-    WriteOk { group, time_ms, reply: Reply::Many(all.into_iter().map(|(_, reply)| reply).collect()) }
 }

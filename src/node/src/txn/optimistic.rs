@@ -10,10 +10,10 @@ use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::DryRun;
 use tokio::time::Instant;
 
-use super::Coordinator;
-use super::contention_timeout;
 use super::staged_writes::StagedWrites;
+use super::{CommitOptions, Coordinator, Work};
 use crate::deadline::Deadline;
+use crate::errors::contention_timeout;
 use crate::limits::EXTENDED_ATTEMPTS_MAX;
 use crate::{Latches, WriteOk};
 
@@ -104,6 +104,14 @@ impl<'a> OptimisticTxn<'a> {
     /// staged, only the changes are sent. Returns the number of chunks.
     pub async fn stage(&mut self, commands: &mut [Command]) -> Result<u64> {
         self.coordinator.writer.stage_writes(&mut self.staged, commands, &mut self.deadline).await
+    }
+
+    /// Commits with the latches of this attempt. Returns `None` after a conflict.
+    pub(super) async fn commit(&mut self, work: Work<'_>) -> Result<Option<WriteOk>> {
+        let latch = self.latches.as_ref().map(|latches| latches.id);
+        let options = CommitOptions { latch, ..CommitOptions::default() };
+        let written = self.coordinator.commit(work, options, self.deadline.at()).await?;
+        Ok(self.unless_conflict(written))
     }
 
     /// Returns the result of a commit, or `None` if it has changed nothing because of a conflict.

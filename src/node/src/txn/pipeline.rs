@@ -149,8 +149,12 @@ impl Coordinator {
     }
 
     async fn commit_pipelined(&self, txn: &Txn, prepare_by: Instant, deadline: Instant) -> Result<WriteOk> {
-        self.commit_as(txn, CommitOptions { prepare_by: Some(prepare_by), ..Default::default() }, deadline)
-            .await
+        self.commit(
+            super::Work::Txn(txn),
+            CommitOptions { prepare_by: Some(prepare_by), ..Default::default() },
+            deadline,
+        )
+        .await
     }
 }
 

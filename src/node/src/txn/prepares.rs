@@ -1,21 +1,29 @@
-//! One attempt to commit a transaction in several groups: its prepares, and the outcome that follows from their replies.
+//! One attempt to commit a transaction in several groups: its prepares, and its abort if a group is unavailable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use quorate_base::{GroupId, mutant};
-use quorate_common::error::{Error, ErrorKind, Result};
+use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use quorate_base::{GroupId, mutant, task};
+use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
-use quorate_state::command::{Command, Prepare, Rejection, Replies, Reply, TxnId};
+use quorate_state::command::{Command, MoveElement, Prepare, Rejection, Replies, Reply, TxnId};
 use quorate_util::outcome::Outcome;
-use tokio::time::Instant;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
 
-use super::heartbeat::HeartbeatSender;
-use super::{Attempt, Coordinator, GroupShare, not_applied};
+use super::Coordinator;
+use super::active::ActiveTxn;
+use super::shares::{AttemptResult, Failure, GroupShare, Shares};
+use super::votes::Votes;
 use crate::WriteOk;
 use crate::deadline::{Deadline, left};
-use crate::limits::{TXN_OVERDUE, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX, TXN_WAIT_PER_DELAY};
+use crate::limits::{
+    TXN_OVERDUE, TXN_PROBE_INTERVAL, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX, TXN_WAIT_PER_DELAY,
+};
+use crate::routing::unknown;
 use crate::writes::DecidedTxn;
 
 /// How the prepares of an attempt treat keys that others hold.
@@ -29,10 +37,7 @@ pub(super) struct Locking {
     pub(super) prepare_by: Option<Instant>,
 }
 
-/// A group's replies to its share, or why it has not prepared or may not have.
-pub(super) type Prepared = Result<Replies, Attempt>;
-
-/// An attempt in progress. If it is dropped without [`Self::conclude`], the participants resolve it.
+/// An attempt in progress. If it is dropped without an outcome, it is aborted in the background where possible.
 pub(super) struct Prepares<'a> {
     coordinator: &'a Coordinator,
     id: TxnId,
@@ -40,53 +45,137 @@ pub(super) struct Prepares<'a> {
     start_times: BTreeMap<GroupId, u64>,
     locking: Locking,
     deadline: Deadline,
-    _heartbeats: HeartbeatSender,
+    /// `None` once the outcome is known.
+    active: Option<ActiveTxn>,
+}
+
+impl Drop for Prepares<'_> {
+    fn drop(&mut self) {
+        if let Some(active) = self.active.take()
+            && Handle::try_current().is_ok()
+        {
+            task::spawn(self.coordinator.resolver.clone().abandon(active, self.participants()));
+        }
+    }
 }
 
 impl<'a> Prepares<'a> {
     pub(super) async fn begin(
         coordinator: &'a Coordinator,
         id: TxnId,
-        participants: Vec<GroupId>,
+        shares: &Shares,
         locking: Locking,
         deadline: Instant,
-    ) -> Result<Self> {
-        let mut start_times = BTreeMap::new();
-        for group in participants {
-            start_times.insert(group, coordinator.time_of(group, deadline).await?);
+    ) -> Result<Self, Failure> {
+        let mut times = Vec::with_capacity(shares.len());
+        for &group in shares.keys() {
+            times.push(coordinator.time_of(group, deadline));
         }
-        let _heartbeats = coordinator.resolver.send_txn_heartbeats(id);
-        Ok(Self { coordinator, id, start_times, locking, deadline: Deadline::new(deadline), _heartbeats })
+        let times = try_join_all(times).await?;
+        let start_times = shares.keys().copied().zip(times).collect();
+        let active = Some(coordinator.resolver.active.begin(id));
+        Ok(Self { coordinator, id, start_times, locking, deadline: Deadline::new(deadline), active })
     }
 
-    /// Prepares the shares of all participants: in parallel, or after a conflict in order and until one fails.
-    pub(super) async fn prepare_all(&mut self, shares: &BTreeMap<GroupId, GroupShare>) -> Vec<Prepared> {
-        if self.locking.conflicts == 0 {
-            let mut prepares = Vec::with_capacity(shares.len());
-            for (&group, share) in shares {
-                prepares.push(self.prepare(group, share, true));
-            }
-            return join_all(prepares).await;
-        }
-        let mut results: Vec<Prepared> = Vec::with_capacity(shares.len());
-        for (&group, share) in shares {
-            results.push(self.prepare(group, share, !results.is_empty()).await);
-            if results.last().is_some_and(Result::is_err) {
+    fn participants(&self) -> Vec<GroupId> {
+        self.start_times.keys().copied().collect()
+    }
+
+    /// Prepares all shares: in parallel, or after a conflict in order and until one fails.
+    pub(super) async fn commit(mut self, shares: &Shares) -> AttemptResult {
+        let mut votes = Votes { unsent: shares.len(), ..Votes::default() };
+        let shares: Vec<(GroupId, &GroupShare)> =
+            shares.iter().map(|(&group, share)| (group, share)).collect();
+        let at_once = if self.locking.conflicts == 0 { shares.len() } else { 1 };
+        for next in shares.chunks(at_once) {
+            self.collect_votes(next, &mut votes).await;
+            if votes.unsent == 0 || votes.refusal.is_some() || votes.doubt.is_some() {
                 break;
             }
-            // The segments of pipelines are small, and have deadlines that other clients depend on.
-            if self.locking.prepare_by.is_none() && share.is_large() {
+            if next[0].1.is_large() {
                 self.deadline.renew();
             }
         }
-        results
+        self.conclude(votes)
+    }
+
+    /// Prepares the removal of an element in group `from`, whose reply determines the share of group `to`.
+    pub(super) async fn commit_move(self, moved: &MoveElement, from: GroupId, to: GroupId) -> AttemptResult {
+        let mut votes = Votes { unsent: 2, ..Votes::default() };
+        let pop = GroupShare { commands: vec![moved.pop_command()], ..GroupShare::default() };
+        self.collect_votes(&[(from, &pop)], &mut votes).await;
+        let popped = votes.prepared.get(&from).and_then(|popped| popped.replies.first());
+        // Without an element, the destination never prepares, so the transaction aborts.
+        if let Some((condition, push)) = popped.and_then(|reply| moved.push_command(reply)) {
+            let push = GroupShare { watched: vec![condition], commands: vec![push], ..GroupShare::default() };
+            self.collect_votes(&[(to, &push)], &mut votes).await;
+        }
+        self.conclude(votes)
+    }
+
+    /// Prepares some shares in parallel. If a group becomes unavailable, it asks the prepared ones to abort.
+    async fn collect_votes(&self, shares: &[(GroupId, &GroupShare)], votes: &mut Votes) {
+        let has_locks = shares.len() > 1 || !votes.prepared.is_empty();
+        let deadline = self.deadline.at();
+        let mut silent = BTreeSet::new();
+        let mut prepares = FuturesUnordered::new();
+        for &(group, share) in shares {
+            silent.insert(group);
+            prepares.push(async move { (group, self.prepare(group, share, has_locks).await) });
+        }
+        votes.unsent -= shares.len();
+        let mut outage = None;
+        let mut asked = BTreeSet::new();
+        let mut aborts = FuturesUnordered::new();
+        while !prepares.is_empty() || !aborts.is_empty() {
+            tokio::select! {
+                biased;
+                Some((group, vote)) = prepares.next() => {
+                    silent.remove(&group);
+                    votes.record_prepare(group, vote);
+                }
+                Some((group, is_aborted)) = aborts.next() => match is_aborted {
+                    Some(true) => votes.refusal.clone_from(&outage),
+                    Some(false) => {}
+                    None => votes.record_lost_abort(unknown(group, deadline, "its abort was not confirmed".into())),
+                },
+                failure = self.await_outage(&silent), if outage.is_none() => outage = Some(failure),
+            }
+            if outage.is_none() {
+                continue;
+            }
+            if votes.cannot_commit() {
+                votes.refusal = outage;
+                return;
+            }
+            for &group in votes.prepared.keys() {
+                if asked.insert(group) {
+                    let resolver = &self.coordinator.resolver;
+                    aborts.push(async move { (group, resolver.try_abort(self.id, group, deadline).await) });
+                }
+            }
+        }
+    }
+
+    /// Returns once one of the groups is unavailable. One that is only slow to prepare still serves reads.
+    async fn await_outage(&self, groups: &BTreeSet<GroupId>) -> Failure {
+        loop {
+            sleep(TXN_PROBE_INTERVAL).await;
+            let mut probes = Vec::new();
+            for &group in groups {
+                probes.push(self.coordinator.probe(group, self.coordinator.probe_deadline()));
+            }
+            if let Err(failure) = try_join_all(probes).await {
+                return failure;
+            }
+        }
     }
 
     /// Prepares one participant. `has_locks` says whether the transaction may have locked keys in others.
-    pub(super) async fn prepare(&self, group: GroupId, share: &GroupShare, has_locks: bool) -> Prepared {
+    async fn prepare(&self, group: GroupId, share: &GroupShare, has_locks: bool) -> Result<Replies, Failure> {
         let prepare = Command::Prepare(Prepare {
             id: self.id,
-            participants: self.start_times.keys().copied().collect(),
+            participants: self.participants(),
             start_ms: self.start_times.get(&group).copied().unwrap_or(0),
             is_pipeline: self.locking.prepare_by.is_some(),
             txn: share.txn(),
@@ -100,9 +189,9 @@ impl<'a> Prepares<'a> {
                 match self.coordinator.writer.write_group(group, batch, self.deadline.at()).await {
                     Ok(response) => response,
                     Err(error) if error.kind == ErrorKind::NoLeader && !is_unknown(&error) => {
-                        return Err(Attempt::Leaderless(group, error));
+                        return Err(Failure::Leaderless(group, error));
                     }
-                    Err(error) => return Err(Attempt::Finished(Err(error))),
+                    Err(error) => return Err(Failure::Error(error)),
                 };
             self.coordinator.reader.group_times.learn(group, time_ms);
             // A late reply shows that the cluster is busy, so the holder of a lock needs longer too.
@@ -113,12 +202,12 @@ impl<'a> Prepares<'a> {
                 Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
                 // The leader makes a prepare wait only for the locks that it has applied.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < give_up_at => continue,
-                Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Attempt::Retry,
-                Some(Reply::Rejected(Rejection::NotOwner)) => Attempt::Moving(group),
-                Some(reply @ Reply::Rejected(_)) => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
+                Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Failure::Conflict(group),
+                Some(Reply::Rejected(Rejection::NotOwner)) => Failure::Moving(group),
+                Some(reply @ Reply::Rejected(_)) => Failure::Rejected(WriteOk { group, time_ms, reply }),
                 _ => {
                     let detail = "internal error: unexpected reply to the prepare of a transaction";
-                    Attempt::Finished(Err(Error::unknown(ErrorKind::Internal, detail).group(group)))
+                    Failure::Error(Error::unknown(ErrorKind::Internal, detail).group(group))
                 }
             });
         }
@@ -140,30 +229,18 @@ impl<'a> Prepares<'a> {
         }
     }
 
-    /// Ends the attempt, given the results of all prepares that were sent. Returns their replies if it has committed.
-    pub(super) fn conclude(self, results: Vec<Prepared>) -> Result<Vec<Replies>, Attempt> {
-        let are_all_sent = results.len() == self.start_times.len();
-        let (mut prepared, mut refusal, mut unknown) = (Vec::with_capacity(results.len()), None, None);
-        for result in results {
-            match result {
-                Ok(replies) => prepared.push(replies),
-                Err(Attempt::Finished(Err(error))) if is_unknown(&error) => unknown = Some(error),
-                Err(attempt) => refusal = refusal.or(Some(attempt)),
-            }
+    /// Queues the decision for the participants, if there is one.
+    fn conclude(mut self, votes: Votes) -> AttemptResult {
+        let (decision, result) = votes.count();
+        mutant!(CommitTwice => if decision.is_none() {
+            self.active = None;
+            return Err(Failure::Conflict(self.participants()[0]));
+        });
+        if let Some(commits) = decision {
+            self.active = None;
+            let groups = self.participants();
+            self.coordinator.resolver.resolve_later(DecidedTxn { id: self.id, commits, groups });
         }
-        let result = match (refusal, unknown) {
-            (Some(refusal), _) => Err(refusal),
-            (None, None) => Ok(prepared),
-            // If all have prepared, a resolver commits the transaction, so it is too late to abort.
-            (None, Some(error)) if are_all_sent && !mutant!(AbortAlone) => {
-                mutant!(CommitTwice => return Err(Attempt::Retry));
-                return Err(Attempt::Finished(Err(error)));
-            }
-            (None, Some(error)) => Err(Attempt::Finished(Err(not_applied(error)))),
-        };
-        let (id, commits) = (self.id, are_all_sent && result.is_ok());
-        let groups = self.start_times.into_keys().collect();
-        self.coordinator.resolver.resolve_later(DecidedTxn { id, commits, groups });
         result
     }
 }

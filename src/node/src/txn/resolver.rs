@@ -1,8 +1,7 @@
 //! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
 //!
 //! The coordinator does this after replying to its client. If it fails, the group leaders take over for
-//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure. Slow transactions
-//! postpone this with heartbeats.
+//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, mutant, task};
 use quorate_group::{Batch, Group};
-use quorate_state::command::{Command, Finish, Forget, Reply, Resolve, TxnId};
+use quorate_state::command::{Abort, Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
-use super::heartbeat::TxnHeartbeats;
+use super::active::{ActiveTxn, ActiveTxns};
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
@@ -29,13 +28,16 @@ use crate::writes::{DecidedTxn, Writer};
 
 /// Brings every transaction that has prepared to its end.
 pub struct Resolver {
-    pub(super) router: Arc<Router>,
+    router: Arc<Router>,
     writer: Arc<Writer>,
     queue: mpsc::Sender<DecidedTxn>,
     receiver: Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
     /// The commits that all their participants have finished, by the groups that still have their records.
     finished: Mutex<BTreeMap<GroupId, Vec<TxnId>>>,
-    pub(crate) txn_heartbeats: TxnHeartbeats,
+    /// The overdue transactions that are being resolved for the groups that this node leads.
+    resolving: Mutex<BTreeSet<(GroupId, TxnId)>>,
+    /// The transactions that this node is coordinating.
+    pub active: ActiveTxns,
 }
 
 impl Resolver {
@@ -50,7 +52,8 @@ impl Resolver {
             queue,
             receiver,
             finished: Mutex::default(),
-            txn_heartbeats: TxnHeartbeats::default(),
+            resolving: Mutex::default(),
+            active: ActiveTxns::default(),
         }
     }
 
@@ -84,7 +87,7 @@ impl Resolver {
                     // A coordinator that is alive needs two proposals after the first prepare: another one, and the `Finish`.
                     let age = self.router.with_round_trips(self.router.with_round_trips(age));
                     for group in self.router.storage.data_groups().filter(|group| group.leads()) {
-                        task::spawn(self.clone().resolve_overdue(group, age));
+                        self.resolve_overdue(&group, age);
                     }
                 }
                 Some(()) = in_flight.next() => {}
@@ -140,35 +143,71 @@ impl Resolver {
         self.writer.write_entry(group, Batch::new(commands), deadline).await.ok()?.replies.pop()
     }
 
-    /// Resolves a group's overdue transactions, whose coordinator has failed or is slow.
-    async fn resolve_overdue(self: Arc<Self>, replica: Arc<Group>, age: Duration) {
-        let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
-        let mut overdue = replica.map().read().overdue(before_ms);
-        overdue.retain(|txn| !matches!(txn, OverdueTxn::Prepared(id, _) if self.has_live_coordinator(*id)));
-        if overdue.is_empty() || !replica.begin_resolving() {
-            return;
+    /// Sends an [`Abort`] to one participant. Returns whether it succeeded, or `None` if that is unknown.
+    pub(super) async fn try_abort(&self, id: TxnId, group: GroupId, deadline: Instant) -> Option<bool> {
+        let abort = Batch::new(&[Command::Abort(Abort { id })]);
+        let response = self.writer.write_entry(group, abort, deadline).await.ok()?;
+        Some(response.replies == [Reply::Decided(false)])
+    }
+
+    /// Tries to abort a transaction whose request has timed out or was cancelled. A resolver would keep its keys
+    /// locked for as long as any participant is unavailable.
+    pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, groups: Vec<GroupId>) {
+        let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
+        let mut aborts = FuturesUnordered::new();
+        for &group in &groups {
+            aborts.push(self.try_abort(txn.id, group, deadline));
         }
+        while let Some(is_aborted) = aborts.next().await {
+            if is_aborted == Some(true) {
+                return self.resolve_later(DecidedTxn { id: txn.id, commits: false, groups });
+            }
+        }
+    }
+
+    /// Begins to resolve a group's overdue transactions. None waits for the participants of another.
+    fn resolve_overdue(self: &Arc<Self>, replica: &Group, age: Duration) {
         let group = replica.id();
-        let decided = join_all(overdue.into_iter().map(async |overdue| {
-            let (id, commits, mut groups) = match overdue {
-                OverdueTxn::Prepared(id, groups) => (id, self.fetch_decision(id, &groups).await?, groups),
-                OverdueTxn::Committed(id, groups) => (id, true, groups),
-                OverdueTxn::AbandonedCopy(id) => (id, false, Vec::new()),
-            };
-            // Each participant queries an abort separately, so that none waits for one that is down.
-            groups.retain(|other| commits && *other != group);
-            groups.push(group);
-            Some(DecidedTxn { id, commits, groups })
-        }));
-        let decided: Vec<DecidedTxn> = decided.await.into_iter().flatten().collect();
-        tracing::debug!(group, count = decided.len(), "resolving overdue transactions");
-        self.deliver_decisions(decided).await;
-        replica.end_resolving();
+        let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
+        let overdue = replica.map().read().overdue(before_ms);
+        let mut decided = Vec::new();
+        for txn in overdue {
+            let (OverdueTxn::Prepared(id, _) | OverdueTxn::Committed(id, _) | OverdueTxn::AbandonedCopy(id)) =
+                txn;
+            if !self.resolving.lock().insert((group, id)) {
+                continue;
+            }
+            match txn {
+                OverdueTxn::Prepared(_, groups) => drop(task::spawn(self.clone().resolve(group, id, groups))),
+                OverdueTxn::Committed(_, groups) => decided.push(decision(group, id, true, groups)),
+                OverdueTxn::AbandonedCopy(_) => decided.push(decision(group, id, false, Vec::new())),
+            }
+        }
+        if !decided.is_empty() {
+            let resolver = self.clone();
+            task::spawn(async move {
+                resolver.deliver_decisions(decided.clone()).await;
+                for txn in decided {
+                    resolver.resolving.lock().remove(&(group, txn.id));
+                }
+            });
+        }
+    }
+
+    /// Resolves a transaction that is prepared in `group`, unless its coordinator is still working on it.
+    async fn resolve(self: Arc<Self>, group: GroupId, id: TxnId, participants: Vec<GroupId>) {
+        if !self.active.has_coordinator(id, &self.router).await
+            && let Some(commits) = self.fetch_decision(id, &participants).await
+        {
+            tracing::debug!(group, commits, "resolving an overdue transaction");
+            self.deliver_decisions(vec![decision(group, id, commits, participants)]).await;
+        }
+        self.resolving.lock().remove(&(group, id));
     }
 
     /// Returns whether a transaction committed, or `None` if that depends on a participant that does not respond. A
-    /// participant that has not prepared aborts it.
-    async fn fetch_decision(&self, id: TxnId, participants: &[GroupId]) -> Option<bool> {
+    /// participant that has not prepared aborts it. A commit whose records have been deleted also appears as aborted.
+    pub async fn fetch_decision(&self, id: TxnId, participants: &[GroupId]) -> Option<bool> {
         mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
         // A group is removed only when it has neither prepared transactions nor commit records.
         if participants.is_empty() || participants.iter().any(|&group| self.router.is_removed(group)) {
@@ -195,8 +234,16 @@ impl Resolver {
     }
 }
 
+/// Returns the decision that the leader of `group` delivers. Each participant queries an abort separately, so that
+/// none waits for one that is down.
+fn decision(group: GroupId, id: TxnId, commits: bool, mut groups: Vec<GroupId>) -> DecidedTxn {
+    groups.retain(|other| commits && *other != group);
+    groups.push(group);
+    DecidedTxn { id, commits, groups }
+}
+
 /// Returns the age at which a transaction is overdue. Participants do not know the coordinating node, so a failure makes
-/// all transactions overdue that were prepared up to about that time. A coordinator that is alive retries after the abort.
+/// all transactions overdue that were prepared up to about that time.
 fn overdue_age(since_failure: Option<Duration>) -> Duration {
     let Some(elapsed) = since_failure else { return TXN_OVERDUE };
     elapsed.saturating_sub(TXN_OVERDUE_AFTER_FAILURE).clamp(TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE)

@@ -66,7 +66,8 @@ async fn overlapping_read_locks_starve_neither_tag_invalidations_nor_imports() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.call("CACHE.SET a 1 TAGS 1 t").await;
     let replica = cluster.servers[0].node.storage().replica(1).unwrap();
-    assert!(replica.begin_resolving(), "only this test finishes transactions");
+    // Only this test finishes the transactions.
+    let _active = [1, 2].map(|id| cluster.servers[0].node.requests().resolver.active.begin(TxnId(id)));
     let reader = |id, name: &str| prepare(id, &[], Command::Get(Get::full(key(name))));
     let slots = replica.map().read().owned().1.clone();
     let keys = replica.map().read().migration_source().copy_keys([key("a")]);
@@ -143,7 +144,8 @@ async fn backup_has_a_transaction_once_all_its_groups_have_prepared() {
         assert_eq!(redis.call(command).await, "+OK");
     }
     let [first, second] = [1, 2].map(|group| node.storage().replica(group).unwrap());
-    assert!(first.begin_resolving() && second.begin_resolving(), "only this test finishes transactions");
+    // Only this test finishes the transaction.
+    let _active = node.requests().resolver.active.begin(TxnId(u128::MAX));
     let share = |name: &str| {
         let copy = Copy { from: key(&format!("{{{name}}}source")), to: key(name), replace: true };
         prepare(u128::MAX, &[1, 2], Command::Copy(copy))

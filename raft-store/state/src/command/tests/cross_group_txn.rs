@@ -414,3 +414,24 @@ fn nothing_reads_a_locked_key_after_its_deadline() {
         assert_eq!(fixture.run(get(k())), Reply::Found(None));
     }
 }
+
+#[test]
+fn coordinator_aborts_only_what_no_resolver_can_commit() {
+    let abort = || Command::Abort(Abort { id: ID });
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Prepare(participate(1_000)));
+    assert_eq!(fixture.run(abort()), Reply::Decided(false));
+    assert_eq!(fixture.run(get(k())), Reply::Found(None));
+    assert_eq!(fixture.run(resolve()), Reply::Decided(false));
+
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Prepare(participate(1_000)));
+    assert_eq!(fixture.run(resolve()), Reply::Done);
+    assert_eq!(fixture.run(abort()), Reply::Done, "the resolver may have committed it");
+    let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(fixture.0.freeze()).collect();
+    fixture.0 = crate::snapshot::read_all(1, &chunks).unwrap();
+    assert_eq!(fixture.run(abort()), Reply::Done, "a snapshot remembers the query");
+    fixture.run(finish(true));
+    fixture.run(Command::Forget(Forget { ids: vec![ID] }));
+    assert_eq!(fixture.run(abort()), Reply::Done, "it has committed");
+}

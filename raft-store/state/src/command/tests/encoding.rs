@@ -105,7 +105,7 @@ fn redis_command_encoding_is_stable() {
 fn cross_group_commit_encoding_is_stable() {
     let (id, j) = (TxnId(1 << 64 | 2), Key::new(7, b"j").unwrap());
     let txn = || Txn::new(vec![(k(), Condition::Absent)], vec![Command::Get(Get::full(j.clone()))]);
-    let cases: [(Command, &[u8]); 4] = [
+    let cases: [(Command, &[u8]); 5] = [
         (
             Command::Prepare(Prepare { id, participants: vec![1, 5], start_ms: 4, is_pipeline: false, txn: txn() }),
             b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x02\x01\x05\x04\0\x01\x03\0\0k\x01\0\0\x01\x1c\x03\0\x07j\0",
@@ -115,6 +115,7 @@ fn cross_group_commit_encoding_is_stable() {
             b"\x14\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x01",
         ),
         (Command::Resolve(Resolve { id }), b"\x16\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
+        (Command::Abort(Abort { id }), b"\x7c\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
         (Command::Forget(Forget { ids: vec![id] }), b"\x17\x01\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
     ];
     for (command, bytes) in cases {

@@ -241,6 +241,7 @@ impl Model {
             Command::Prepare(c) => self.prepare(c),
             Command::Finish(c) => self.finish(c),
             Command::Resolve(c) => self.resolve(c),
+            Command::Abort(c) => self.abort(c.id),
             Command::Forget(c) => self.forget(c),
             Command::Evict(c) => self.evict(c),
             Command::SetTtlPolicies(c) => {

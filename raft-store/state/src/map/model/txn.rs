@@ -14,6 +14,7 @@ pub(super) struct ModelTxn {
     deleted: BTreeSet<Key>,
     flushed: BTreeSet<Key>,
     has_participants: bool,
+    is_queried: bool,
     /// For a slot migration, the slots that the destination takes.
     pub(super) slots: Option<SlotSet>,
 }
@@ -137,10 +138,19 @@ impl Model {
         if let Some(decision) = self.decided.get(&c.id) {
             return Ok(Reply::Decided(decision.is_none()));
         }
-        if self.prepared.contains_key(&c.id) {
+        if let Some(txn) = self.prepared.get_mut(&c.id) {
+            txn.is_queried = true;
             return Ok(Reply::Done);
         }
         self.decided.insert(c.id, Some(self.time_ms));
+        Ok(Reply::Decided(false))
+    }
+
+    pub(super) fn abort(&mut self, id: TxnId) -> Result<Reply, Rejection> {
+        if self.prepared.get(&id).is_none_or(|txn| txn.is_queried) {
+            return Ok(Reply::Done);
+        }
+        self.finish(&Finish { id, commits: false })?;
         Ok(Reply::Decided(false))
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::DEADLINE_MS_MAX;
+use quorate_base::mutant;
 use quorate_base::slot::Slot;
 
 use super::{Decision, GroupTxns, Intent, LockedKey, PreparedTxn};
@@ -29,10 +30,19 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
     for (id, txn) in prepared {
-        let PreparedTxn { participants, since_ms, command_bytes, keys, results, flushed, slots, events: _ } =
-            txn;
+        let PreparedTxn {
+            participants,
+            since_ms,
+            is_queried,
+            command_bytes,
+            keys,
+            results,
+            flushed,
+            slots,
+            events: _,
+        } = txn;
         put_txn_id(out, *id);
-        put_value(out, &(participants, results));
+        put_value(out, &(participants, *is_queried && !mutant!(SnapshotOmitsQueries), results));
         put_u64(out, *since_ms);
         put_varint(out, *command_bytes);
         put_varint(out, keys.len() as u64);
@@ -94,7 +104,7 @@ pub(crate) fn txns(
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
-        let (participants, mut results): (_, Vec<(_, Bytes)>) = input.value()?;
+        let (participants, is_queried, mut results): (_, _, Vec<(_, Bytes)>) = input.value()?;
         results.iter_mut().for_each(|(_, result)| *result = Bytes::copy_from_slice(result));
         let (since_ms, command_bytes) = (input.u64()?, input.varint()?);
         let keys: Vec<LockedKey> =
@@ -106,6 +116,7 @@ pub(crate) fn txns(
             PreparedTxn {
                 participants,
                 since_ms,
+                is_queried,
                 command_bytes,
                 keys,
                 results,

@@ -1,7 +1,7 @@
 //! Cross-group transactions: the state and steps of a commit within one group (`docs/decisions/transactions.md`).
 //!
-//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction has committed
-//! exactly when all its participants have prepared, so no log has to store a decision before the client gets its reply.
+//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction commits
+//! when all its participants have prepared, so no log has to store a decision before the client gets its reply.
 //!
 //! | Step | Command |
 //! |---|---|
@@ -17,6 +17,8 @@
 //! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared records an
 //! abort, so a late `prepare` is rejected. The abort record is kept for [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than
 //! [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
+//!
+//! If a participant does not respond, the coordinator can `abort` at another one that no resolver has queried.
 //!
 //! In a slot migration, the source prepares, and the destination records the commit when it takes the slots.
 
@@ -70,6 +72,8 @@ struct PreparedTxn {
     /// The groups on which its outcome depends.
     participants: Vec<GroupId>,
     since_ms: u64,
+    /// Whether a resolver has been told that it is prepared here, and may therefore commit it.
+    is_queried: bool,
     /// The size of its commands. It stands for the elements that they add to large collections.
     command_bytes: u64,
     /// In ascending order.
@@ -485,18 +489,29 @@ impl Transactions {
 
     /// Returns whether a transaction committed, or `None` if it is prepared. An unknown one is aborted.
     pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<Option<bool>, Rejection> {
-        match self.shared.as_ref().and_then(|txns| txns.decided.get(&id)) {
-            Some(decision) => return Ok(Some(matches!(decision, Decision::Committed(..)))),
-            None if self.is_prepared(id) => return Ok(None),
-            None => {}
+        if let Some(decision) = self.shared.as_ref().and_then(|txns| txns.decided.get(&id)) {
+            return Ok(Some(matches!(decision, Decision::Committed(..))));
         }
         let txns = self.make_mut();
+        if let Some(txn) = txns.prepared.get_mut(&id) {
+            txn.is_queried = true;
+            return Ok(None);
+        }
         if txns.decided.len() >= TXNS_DECIDED_MAX {
             return Err(Rejection::Locked);
         }
         // The other participants will roll back, so the abort must be recorded to reject a later `prepare`.
         txns.decide(id, Decision::Aborted(now_ms));
         Ok(Some(false))
+    }
+
+    /// Returns whether the coordinator may still abort a transaction.
+    pub(crate) fn can_abort(&self, id: TxnId) -> bool {
+        match self.shared.as_ref().and_then(|txns| txns.prepared.get(&id)) {
+            Some(txn) => !txn.is_queried || mutant!(AbortQueried),
+            // An unknown id proves nothing, because its commit record may have been deleted.
+            None => mutant!(AbortUnknown),
+        }
     }
 
     /// Deletes the abort records that are older than [`TXN_ABORT_RECORD_TTL_MS`].

@@ -1,0 +1,88 @@
+//! A transaction divided among its groups, and the ways in which an attempt to commit it can end.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_base::key::Key;
+use quorate_common::error::Error;
+use quorate_state::command::{Command, Condition, Delegated, ProposalTag, Replies, Reply, Txn, TxnId};
+
+use crate::WriteOk;
+use crate::limits::TXN_LARGE_BYTES;
+use crate::writes::large_command::unstaged_bytes_max;
+
+pub(super) type Shares = BTreeMap<GroupId, GroupShare>;
+
+/// The result of one attempt: each participant's replies to its share, if the transaction has committed.
+pub(super) type AttemptResult = Result<BTreeMap<GroupId, Replies>, Failure>;
+
+/// Why an attempt has not committed. Nothing was changed, unless it is an error with an unknown outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// A key was held by another transaction, or a resolver has aborted this one.
+    Conflict(GroupId),
+    /// A group did not own a slot.
+    Moving(GroupId),
+    /// A group had no reachable leader.
+    Leaderless(GroupId, Error),
+    Error(Error),
+    /// A group has rejected its share with this reply.
+    Rejected(WriteOk),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Error(error)
+    }
+}
+
+/// One group's share of a transaction: the conditions and commands on its keys.
+#[derive(Debug, Clone, Default)]
+pub(super) struct GroupShare {
+    pub(super) watched: Vec<(Key, Condition)>,
+    pub(super) commands: Vec<Command>,
+    /// See [`Txn::is_measured`].
+    pub(super) is_measured: bool,
+    /// See [`Txn::unlocks`].
+    pub(super) unlocks: Option<TxnId>,
+    /// The index of each command in the full transaction.
+    pub(super) indexes: Vec<usize>,
+    /// The results that the group stores for the nodes that have delegated their proposals.
+    pub(super) results: Vec<(ProposalTag, Bytes)>,
+}
+
+impl GroupShare {
+    pub(super) fn txn(&self) -> Txn {
+        let Self { is_measured, unlocks, .. } = *self;
+        Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
+    }
+
+    /// Makes a commit store the results of other nodes' proposals, if there are any.
+    pub(super) fn with_results(&self, commit: Command) -> Command {
+        if self.results.is_empty() {
+            return commit;
+        }
+        Command::Delegated(Delegated { results: self.results.clone(), commit: Box::new(commit) })
+    }
+
+    /// Returns whether transferring and applying the share may take much longer than a usual step.
+    pub(super) fn is_large(&self) -> bool {
+        let watched = self.watched.iter().map(|watched| size_of_val(watched) + watched.0.as_bytes().len());
+        watched.chain(self.commands.iter().map(Command::total_bytes)).sum::<usize>()
+            >= TXN_LARGE_BYTES.min(unstaged_bytes_max())
+    }
+}
+
+/// Merges the groups' replies into command order, converting their times to that of the last group.
+pub(super) fn merge_replies(responses: BTreeMap<GroupId, Replies>, shares: &Shares) -> WriteOk {
+    let (group, time_ms) = responses.last_key_value().map_or((0, 0), |(&group, last)| (group, last.time_ms));
+    let mut all = vec![Reply::Done; shares.values().map(|share| share.indexes.len()).sum()];
+    for (response, share) in responses.into_values().zip(shares.values()) {
+        let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
+        for (&index, reply) in share.indexes.iter().zip(response.replies) {
+            all[index] = reply.shifted(by_ms);
+        }
+    }
+    WriteOk { group, time_ms, reply: Reply::Many(all) }
+}

@@ -1,0 +1,73 @@
+//! The outcome that follows from the participants' replies to one attempt.
+
+use std::collections::BTreeMap;
+
+use quorate_base::{GroupId, mutant};
+use quorate_common::error::Error;
+use quorate_state::command::Replies;
+use quorate_util::outcome::Outcome;
+
+use super::not_applied;
+use super::shares::{AttemptResult, Failure};
+
+/// What a coordinator has learned about an attempt.
+#[derive(Debug, Default)]
+pub(super) struct Votes {
+    /// The number of participants to which no prepare has been sent.
+    pub(super) unsent: usize,
+    pub(super) prepared: BTreeMap<GroupId, Replies>,
+    /// Set once the attempt can never commit.
+    pub(super) refusal: Option<Failure>,
+    /// Set if a prepare or an abort may or may not have been applied.
+    pub(super) doubt: Option<Error>,
+}
+
+impl Votes {
+    pub(super) fn record_prepare(&mut self, group: GroupId, vote: Result<Replies, Failure>) {
+        match vote {
+            Ok(replies) => drop(self.prepared.insert(group, replies)),
+            Err(Failure::Error(error)) if error.outcome == Some(Outcome::Unknown) => self.doubt = Some(error),
+            Err(failure) => drop(self.refusal.get_or_insert(failure)),
+        }
+    }
+
+    /// Records an abort without a reply. It may still be applied, so a late prepare no longer proves a commit.
+    pub(super) fn record_lost_abort(&mut self, error: Error) {
+        if !mutant!(CommitAfterAbort) {
+            self.doubt.get_or_insert(error);
+        }
+    }
+
+    /// Returns whether the coordinator can abort on its own, because some participant will never be prepared.
+    pub(super) fn cannot_commit(&self) -> bool {
+        self.unsent > 0 || self.refusal.is_some() || mutant!(AbortAlone)
+    }
+
+    /// Returns whether the transaction commits, if that is known, and its result.
+    pub(super) fn count(self) -> (Option<bool>, AttemptResult) {
+        let cannot_commit = self.cannot_commit();
+        match (self.refusal, self.doubt) {
+            (Some(refusal), _) => (Some(false), Err(refusal)),
+            (None, None) => (Some(self.unsent == 0), Ok(self.prepared)),
+            (None, Some(error)) if cannot_commit => (Some(false), Err(Failure::Error(not_applied(error)))),
+            (None, Some(error)) => (None, Err(Failure::Error(error))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_common::error::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn late_prepare_does_not_commit_after_an_abort_without_a_reply() {
+        let error = Error::unknown(ErrorKind::Timeout, "no reply");
+        let mut votes = Votes::default();
+        votes.record_prepare(1, Ok(Replies::default()));
+        votes.record_lost_abort(error.clone());
+        votes.record_prepare(2, Ok(Replies::default()));
+        assert_eq!(votes.count(), (None, Err(Failure::Error(error))));
+    }
+}
