@@ -132,6 +132,7 @@ impl ControlPlane {
         self.spawn("snapshots", storage.clone().take_snapshots());
         self.spawn("transfer pacing", storage.clone().pace_transfers());
         self.spawn("replica repair", storage.clone().repair_groups());
+        self.spawn("cross-group rounds", self.requests.coordinator.clone().run_rounds());
         self.spawn("transaction recovery", self.requests.resolver.clone().resolve_txns());
         self.spawn("watch notifications", self.node.watches().clone().dispatch_changes());
         let users = self.node.users().clone();

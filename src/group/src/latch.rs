@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::key::Key;
@@ -16,6 +17,7 @@ use quorate_base::mutant;
 use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, decode_commands};
 use quorate_state::map::TtlMap;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::leadership::Leadership;
 use crate::limits::LATCH_TICKETS_MAX;
@@ -60,6 +62,8 @@ struct Request {
     /// Whether the request will keep others off its keys: it is a latch, or a write that prepares a transaction.
     is_exclusive: bool,
     keys: Vec<Key>,
+    /// When its turn came, or until then when it arrived.
+    since: Instant,
     changed: Arc<Notify>,
 }
 
@@ -163,7 +167,10 @@ impl LatchTable {
         }
         let changed = Arc::new(Notify::new());
         let is_exclusive = latch.is_some() || is_prepare;
-        state.requests.insert(number, Request { latch, is_exclusive, keys, changed: changed.clone() });
+        state.requests.insert(
+            number,
+            Request { latch, is_exclusive, keys, since: Instant::now(), changed: changed.clone() },
+        );
         Ok(LatchTicket { table: self.clone(), number, changed })
     }
 
@@ -303,6 +310,9 @@ fn is_prepare(command: &Command) -> bool {
 impl LatchTicket {
     async fn ready(&self) {
         self.wait_until(|queues| queues.may_proceed(self.number)).await;
+        if let Some(request) = self.table.state.lock().requests.get_mut(&self.number) {
+            request.since = Instant::now();
+        }
     }
 
     /// Waits until [`Latches::release`] is called for this latch.
@@ -417,6 +427,30 @@ impl Latches {
         }
         self.wait_while(|| self.stays_locked(&commands)).await;
         Ok(tickets)
+    }
+
+    /// Returns whether a prepare would wait for a lock, a latch or a queued request that is at least `age` old.
+    pub fn is_held_for(&self, prepare: &Command, age: Duration) -> bool {
+        let now_ms = self.leadership.now_ms();
+        let map = self.leadership.map.read();
+        let recent_ms = now_ms.saturating_sub(age.as_millis() as u64);
+        let ends_soon = |id| {
+            map.txns().prepared_since(id) > Some(recent_ms) || self.batcher.cleanup.finishing().contains(&id)
+        };
+        if map.view().stays_blocked(prepare, now_ms, ends_soon) {
+            return true;
+        }
+        let state = self.table.state.lock();
+        let is_old =
+            |number: &u64| state.requests.get(number).is_some_and(|request| request.since.elapsed() >= age);
+        for queue in prepare.keys().filter_map(|key| state.by_key.get(key)) {
+            let first = queue.latches.first().into_iter().chain(queue.writes.first()).min();
+            if first.is_some_and(is_old) {
+                return true;
+            }
+        }
+        let last_old = state.invalidations.keys().copied().rfind(is_old);
+        last_old.is_some_and(|last| state.starves_invalidation(prepare, last, &map))
     }
 
     /// Makes later prepares and latches on these keys wait until the ticket is dropped, unless the queues are full.

@@ -125,15 +125,27 @@ pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(1
 /// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
 /// groups' leaders to resolve.
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
-/// How long pipelines wait for the preceding transaction on the same groups, and how long a transaction that combines
-/// several pipelines may take to lock its keys before each of them commits separately.
-pub const PIPELINE_ROUND_MAX: Duration = Duration::from_millis(250);
-/// A pipeline with less time than this until its deadline is not combined with others.
-pub const PIPELINE_COMBINED_TIME_MIN: Duration = Duration::from_secs(1);
-/// Maximum number of commands in a transaction that combines pipelines. Further pipelines commit separately.
-pub const PIPELINE_COMBINED_COMMANDS_MAX: usize = 16_384;
-/// Maximum estimated size of a transaction that combines pipelines, in bytes.
-pub const PIPELINE_COMBINED_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of commands in a round of cross-group writes. Further requests wait for the next one.
+pub const ROUND_COMMANDS_MAX: usize = 16_384;
+/// Maximum estimated size of a round, in bytes. A larger prepare would be staged.
+pub const ROUND_BYTES_MAX: usize = 2 << 20;
+/// Maximum estimated size of the requests that wait for a round or are in one, in bytes. Each node of the cluster has
+/// an equal part, beyond which its clients wait.
+pub const ROUND_QUEUE_BYTES_MAX: usize = 32 << 20;
+/// Replaces [`TXN_UNORDERED_WAIT`] for a round, which first lets the requests commit that waited for its predecessor.
+pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
+/// How long an ordered prepare of a round waits for its keys at first.
+pub const ROUND_PATIENCE: Duration = Duration::from_millis(100);
+/// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a request.
+pub const ROUND_PATIENCE_FACTOR: u32 = 4;
+/// The requests for a key wait outside the rounds once one transaction has held it for this long.
+pub const ROUND_HELD_AFTER: Duration = Duration::from_millis(50);
+/// The pause before such a request joins the queue again. It is short enough to notice each new holder.
+pub const ROUND_HELD_PAUSE: Duration = Duration::from_millis(20);
+/// How long rounds are screened after a request has made one fail or was screened out.
+pub const ROUND_SCREENED_FOR: Duration = Duration::from_secs(1);
+/// After this many failures at another node, a request joins the rounds of its own node.
+pub const ROUND_FORWARDS_MAX: u32 = 2;
 /// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with a new
 /// deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);

@@ -41,6 +41,8 @@ impl Node {
                 let is_active = self.inner.requests.resolver.active.contains(id);
                 responder.send(wire::encode(|out| put_value(out, &is_active)));
             }
+            rpc::JOIN_ROUND => self.inner.requests.coordinator.serve_forwarded(body, responder)?,
+            rpc::SCREEN => responder.send(self.inner.requests.coordinator.serve_screen(body)?),
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());

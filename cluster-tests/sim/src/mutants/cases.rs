@@ -104,6 +104,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::StaggeredCheckpoints, 200, Profile::Redis),
     case(Mutant::PopIgnoresOtherKeys, 100, Profile::Redis),
     case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
+    case(Mutant::ForwardTwice, 40, Profile::Commits),
 ];
 
 /// Every profile that a case may use.

@@ -187,6 +187,8 @@ catalogue! {
         "a coordinator commits after a late prepare, although its abort may have been applied",
     76 BackupSkipsQuery "backup-skips-query"
         "a backup includes a prepared transaction that its coordinator can still abort",
+    77 ForwardTwice "forward-twice"
+        "a node submits a cross-group write again after its coordinator has failed, without fencing it",
 }
 
 impl Mutant {
@@ -227,6 +229,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=76));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=77));
     }
 }

@@ -1,12 +1,18 @@
 //! `delegated`: commits a transaction on behalf of other nodes, and stores its results in their sessions.
 //!
-//! A node that forwards a script does not propose the commit, and the commit may contain the scripts of several nodes.
+//! A node that forwards a request does not propose the commit, and the commit may contain the requests of several nodes.
 //! This command lets each of them [`Recover`](super::Recover) its own replies if the proposing node fails.
 
-use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
+use std::ops::Range;
 
-use super::{Command, CommandCodec, CommandKind, Prepare, ProposalTag, Rejection, Reply, Txn};
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_value};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Command, CommandCodec, CommandKind, Prepare, ProposalId, ProposalTag, Rejection, Reply, Txn,
+    put_reply_list,
+};
 use crate::map::TtlMap;
 
 /// Apply a commit, and if it succeeds, store each result as the [`Reply::Recovered`] of its proposal. The reply is that of
@@ -16,10 +22,39 @@ use crate::map::TtlMap;
 /// A rejected commit leaves the proposals open, so it may be attempted again with the same tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegated {
-    /// The proposal of each sender, and its result. The state machine does not interpret the results.
-    pub results: Vec<(ProposalTag, Bytes)>,
+    /// The proposal of each sender, and its result.
+    pub results: Vec<(ProposalTag, DelegatedResult)>,
     /// A [`Txn`], or a [`Prepare`], whose results are stored when it finishes with a commit.
     pub commit: Box<Command>,
+}
+
+/// What a group stores for the sender of a delegated proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DelegatedResult {
+    /// A result that was known before the commit, such as a script's. The state machine does not interpret it.
+    Given(Bytes),
+    /// The encoded [`Replies`](super::Replies) to these commands of the commit.
+    Replies(Range<usize>),
+}
+
+impl DelegatedResult {
+    fn encode(&self, time_ms: u64, replies: &[Reply]) -> Bytes {
+        match self {
+            Self::Given(result) => result.clone(),
+            Self::Replies(commands) => {
+                let mut encoded = Vec::new();
+                put_reply_list(&mut encoded, time_ms, replies.get(commands.clone()).unwrap_or_default());
+                encoded.into()
+            }
+        }
+    }
+}
+
+impl TtlMap {
+    /// Returns whether a [`Delegated`] commit would be rejected because this proposal is settled or its session full.
+    pub fn refuses_proposal(&self, id: ProposalId) -> bool {
+        self.sessions.refuses(id)
+    }
 }
 
 impl Command {
@@ -38,7 +73,11 @@ impl CommandKind for Delegated {
     const KEYED: bool = false;
 
     fn bytes(&self) -> usize {
-        self.results.iter().map(|(_, result)| result.len()).sum()
+        let bytes = |result: &DelegatedResult| match result {
+            DelegatedResult::Given(result) => result.len(),
+            DelegatedResult::Replies(_) => 0,
+        };
+        self.results.iter().map(|(_, result)| bytes(result)).sum()
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
@@ -50,12 +89,14 @@ impl CommandKind for Delegated {
             return Err(Rejection::Missing);
         }
         let reply = Command::apply(&self.commit, None, map);
-        if matches!(reply, Reply::Many(_)) {
-            let results = self.results.iter().map(|(tag, result)| (tag.id, result));
+        if let Reply::Many(replies) = &reply {
+            let results = self.results.iter().map(|(tag, result)| (tag.id, result.encode(now_ms, replies)));
             match &*self.commit {
                 Command::Prepare(prepare) => map.txns.defer_results(prepare.id, results),
                 _ => {
-                    results.for_each(|(id, result)| map.sessions.store_delegated(id, now_ms, result.clone()))
+                    for (id, result) in results {
+                        map.sessions.store_delegated(id, now_ms, result);
+                    }
                 }
             }
         }
@@ -65,19 +106,12 @@ impl CommandKind for Delegated {
 
 impl CommandCodec for Delegated {
     fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.results.len() as u64);
-        for (tag, result) in &self.results {
-            put_value(out, tag);
-            put_bytes(out, result);
-        }
+        put_value(out, &self.results);
         Command::put(&self.commit, out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let mut results = Vec::new();
-        for _ in 0..input.count()? {
-            results.push((input.value()?, input.bytes()?));
-        }
+        let results = input.value()?;
         let commit = match input.u8()? {
             Txn::TAG => Command::Txn(Txn::read(input)?),
             Prepare::TAG => Command::Prepare(Prepare::read(input)?),

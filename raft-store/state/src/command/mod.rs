@@ -65,7 +65,7 @@ pub use collection::OnCollection;
 pub use compare_and_set::{CompareAndDelete, CompareAndSet, ValueCondition};
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
-pub use delegated::Delegated;
+pub use delegated::{Delegated, DelegatedResult};
 pub use delete::{Delete, Evict, Flush, Victim};
 pub use dispatch::Access;
 use dispatch::{CommandCodec, CommandKind, commands};

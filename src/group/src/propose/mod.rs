@@ -82,6 +82,8 @@ pub struct Batch {
     encoded_here: bool,
     /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
     pub is_txn_step: bool,
+    /// Whether this is the prepare of a round of cross-group writes, which others probably follow without a gap.
+    pub is_round: bool,
     /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes wait until their
     /// deadline.
     pub patience: Option<Duration>,
@@ -156,6 +158,7 @@ impl Batch {
             count: count as u32,
             encoded_here: true,
             is_txn_step: false,
+            is_round: false,
             patience: None,
             replication: ReplicationMode::Sync,
             latch: None,
@@ -280,6 +283,11 @@ impl Batcher {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
+        if batch.is_round {
+            // The round may lock the same keys again. A write that counted on their release would be rejected by every
+            // round, and never get a place in their queues.
+            self.cleanup.finishing().clear();
+        }
         let finished = batch.is_cleanup().then(|| finished_by(&batch));
         let enqueue = |batch, ticket| slot.send(Proposal { batch, since, span, ticket, reply });
         if let Some(replies) = self.async_writes.admit(batch, since, enqueue) {

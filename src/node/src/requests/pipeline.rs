@@ -18,7 +18,7 @@ use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::client_memory::current_client_buffer;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_state::command::{Access, Command, Growth, Reply};
+use quorate_state::command::{Access, Command, Growth, Reply, Txn};
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
+use crate::txn::{CommitOptions, Work};
 use crate::{Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
@@ -197,7 +198,7 @@ impl Requests {
     /// number of commands for the next segment.
     async fn write_to_groups(
         &self,
-        Segment { indexes, groups, bytes }: Segment,
+        Segment { indexes, groups, .. }: Segment,
         writes: &[Command],
         results: &mut WriteResults,
         deadline: Instant,
@@ -213,7 +214,8 @@ impl Requests {
                     other => commands.push(other.clone()),
                 }
             }
-            match self.coordinator.commit_segment(groups.into_vec(), commands, bytes, deadline).await {
+            let txn = Txn::new(Vec::new(), commands);
+            match self.coordinator.commit(Work::Shared(&txn), CommitOptions::default(), deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                     let mut replies = replies.into_iter();
                     for &index in &indexes {

@@ -29,6 +29,10 @@ pub(crate) const PUBSUB_QUERY: Service = 23;
 pub(crate) const LATCH: Service = 20;
 /// Queries whether the receiver is coordinating a cross-group transaction.
 pub(crate) const TXN_IS_ACTIVE: Service = 22;
+/// Adds a cross-group write to the receiver's next round.
+pub(crate) const JOIN_ROUND: Service = 39;
+/// Queries the leader of a group for the requests that would make a round fail.
+pub(crate) const SCREEN: Service = 40;
 /// Proposes a batch at the leader of its group.
 pub const WRITE: Service = 24;
 /// Executes a [`GroupRead`].
@@ -100,16 +104,18 @@ pub(crate) fn put_write(
 ) -> Bytes {
     forward(trace, |out| {
         put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch));
-        put_value(out, &(&batch.request_starts, &batch.tag, batch.patience));
+        put_value(out, &(&batch.request_starts, &batch.tag, batch.patience, batch.is_round));
         put_bytes(out, &batch.commands);
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
-    let (request_starts, tag, patience) = input.value()?;
+    let (request_starts, tag, patience, is_round) = input.value()?;
     let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_patience(patience);
-    (batch.request_starts, batch.tag) = (request_starts, tag);
+    batch.request_starts = request_starts;
+    batch.tag = tag;
+    batch.is_round = is_round;
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 

@@ -12,11 +12,13 @@ pub mod active;
 mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
+mod forward;
 pub(crate) mod latch;
 pub(crate) mod optimistic;
-pub(crate) mod pipeline;
 mod prepares;
 pub mod resolver;
+mod rounds;
+mod screen;
 mod shares;
 pub(crate) mod staged_writes;
 mod votes;
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use delegation::Delegation;
-use pipeline::SegmentQueues;
+pub use prepares::PrepareCounts;
 use prepares::{Locking, Prepares};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, mutant};
@@ -33,17 +35,19 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery, LatchId};
-use quorate_state::command::{Command, MoveElement, Rejection, Replies, Reply, Txn, TxnId};
+use quorate_state::command::{Command, DelegatedResult, MoveElement, Rejection, Replies, Reply, Txn, TxnId};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use resolver::Resolver;
+use rounds::RoundQueue;
 use shares::{Failure, GroupShare, Shares, merge_replies};
 use staged_writes::has_staged_value;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::WriteOk;
 use crate::errors::{contention_timeout, just_migrated, no_key, nothing_written};
-use crate::limits::{ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR};
+use crate::limits::{ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
@@ -54,6 +58,8 @@ use crate::writes::Writer;
 pub(crate) enum Work<'a> {
     /// A transaction of which each command has its keys in one group.
     Txn(&'a Txn),
+    /// Such a transaction without conditions, which shares a round with others. It is rejected if it is too large.
+    Shared(&'a Txn),
     /// The move of an element to another group.
     Move(&'a MoveElement),
 }
@@ -63,8 +69,6 @@ pub(crate) enum Work<'a> {
 pub(crate) struct CommitOptions {
     /// See [`Locking::latch`].
     pub(crate) latch: Option<LatchId>,
-    /// See [`Locking::prepare_by`].
-    pub(crate) prepare_by: Option<Instant>,
     /// The results to store for other nodes. Their group is a participant, even if it has none of the keys.
     pub(crate) delegation: Option<Delegation>,
 }
@@ -76,7 +80,11 @@ pub struct Coordinator {
     views: Arc<Views>,
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
-    segments: SegmentQueues,
+    queue: RoundQueue,
+    /// The bytes that this node may have in any queue for rounds, times the number of nodes.
+    queue_budget: Semaphore,
+    /// The prepares that this node has sent.
+    pub prepares: PrepareCounts,
 }
 
 impl Coordinator {
@@ -87,7 +95,16 @@ impl Coordinator {
         resolver: Arc<Resolver>,
     ) -> Self {
         let router = writer.router.clone();
-        Self { router, reader, views, writer, resolver, segments: SegmentQueues::default() }
+        Self {
+            router,
+            reader,
+            views,
+            writer,
+            resolver,
+            queue: RoundQueue::default(),
+            queue_budget: Semaphore::new(ROUND_QUEUE_BYTES_MAX),
+            prepares: PrepareCounts::default(),
+        }
     }
 
     /// Commits work in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
@@ -98,13 +115,14 @@ impl Coordinator {
         options: CommitOptions,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let CommitOptions { latch, prepare_by, delegation } = options;
-        let retry_until = prepare_by.unwrap_or(deadline);
-        let mut locking = Locking { conflicts: 0, latch, prepare_by };
+        let CommitOptions { latch, delegation } = options;
+        let mut forward_failures = 0;
+        let mut locking = Locking { conflicts: 0, latch, round_patience: None };
         let mut id = TxnId(random::bits128());
         loop {
             let attempt = match work {
                 Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
+                Work::Shared(txn) => self.try_shared(txn, forward_failures, deadline).await,
                 Work::Move(moved) => self.try_move(id, moved, locking, deadline).await,
             };
             let failure = match attempt {
@@ -118,11 +136,15 @@ impl Coordinator {
                 Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
                 // The groups may be out of order, so waiting for the lock could deadlock. Latches are in order.
                 Work::Move(_) => true,
+                Work::Shared(_) => false,
             };
+            forward_failures += u32::from(matches!(failure, Failure::Fenced | Failure::Leaderless(..)));
             match failure {
+                Failure::Fenced => {}
+                Failure::OverBudget(group) => return Ok(rejected(group, Rejection::OverBudget)),
                 Failure::Rejected(rejected) => return Ok(rejected),
                 Failure::Error(error) => return Err(error),
-                Failure::Conflict(_) if Instant::now() >= retry_until => return Err(contention_timeout()),
+                Failure::Conflict(_) if Instant::now() >= deadline => return Err(contention_timeout()),
                 Failure::Conflict(group) if leaves_conflict_to_caller => {
                     return Ok(rejected(group, Rejection::Locked));
                 }
@@ -130,8 +152,8 @@ impl Coordinator {
                 Failure::Moving(group) if delegation.is_some() => {
                     return Ok(rejected(group, Rejection::NotOwner));
                 }
-                Failure::Moving(group) => self.router.await_move(group, retry_until).await?,
-                Failure::Leaderless(group, error) => self.await_leader(group, error, retry_until).await?,
+                Failure::Moving(group) => self.router.await_move(group, deadline).await?,
+                Failure::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
             }
             // The abort of this attempt may still be in flight, and must not affect the next one.
             if !mutant!(ReuseTxnId) {
@@ -150,14 +172,21 @@ impl Coordinator {
     ) -> Result<WriteOk, Failure> {
         let mut shares = self.shares(txn)?;
         if let Some(Delegation { group, results }) = delegation {
-            shares.entry(*group).or_default().results = results.clone();
+            let given =
+                results.iter().map(|(tag, result)| (tag.clone(), DelegatedResult::Given(result.clone())));
+            shares.entry(*group).or_default().results = given.collect();
         }
         let (&group, share) = shares.last_key_value().ok_or_else(no_key)?;
-        if shares.len() == 1 && locking.prepare_by.is_none() {
+        if shares.len() == 1 {
             return self.commit_in_group(group, share, locking.latch, deadline).await;
         }
         let replies = Prepares::begin(self, id, &shares, locking, deadline).await?.commit(&shares).await?;
         Ok(merge_replies(replies, &shares))
+    }
+
+    async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
+        let shares = Arc::new(self.shares(txn)?);
+        Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares))
     }
 
     async fn try_move(

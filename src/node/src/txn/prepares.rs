@@ -1,6 +1,7 @@
 //! One attempt to commit a transaction in several groups: its prepares, and its abort if a group is unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -21,7 +22,8 @@ use super::votes::Votes;
 use crate::WriteOk;
 use crate::deadline::{Deadline, left};
 use crate::limits::{
-    TXN_OVERDUE, TXN_PROBE_INTERVAL, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX, TXN_WAIT_PER_DELAY,
+    ROUND_UNORDERED_WAIT, TXN_OVERDUE, TXN_PROBE_INTERVAL, TXN_UNORDERED_WAIT, TXN_UNORDERED_WAIT_MAX,
+    TXN_WAIT_PER_DELAY,
 };
 use crate::routing::unknown;
 use crate::writes::DecidedTxn;
@@ -33,8 +35,24 @@ pub(super) struct Locking {
     pub(super) conflicts: u32,
     /// The latches that the transaction holds. With latches, no prepare waits.
     pub(super) latch: Option<LatchId>,
-    /// Set if the transaction consists of pipelined commands: when to abort if the keys are not locked yet.
-    pub(super) prepare_by: Option<Instant>,
+    /// Set for a round: how long an ordered prepare may wait. Other transactions wait until their deadline.
+    pub(super) round_patience: Option<Duration>,
+}
+
+/// The prepares that this node has sent, by the outcome of their attempts.
+#[derive(Debug, Default)]
+pub struct PrepareCounts {
+    /// Those that committed.
+    pub committed: AtomicU64,
+    /// Those that were aborted, or whose outcome is unknown.
+    pub aborted: AtomicU64,
+}
+
+impl PrepareCounts {
+    fn record(&self, count: u64, has_committed: bool) {
+        let counter = if has_committed { &self.committed } else { &self.aborted };
+        counter.fetch_add(count, Ordering::Relaxed);
+    }
 }
 
 /// An attempt in progress. If it is dropped without an outcome, it is aborted in the background where possible.
@@ -173,14 +191,16 @@ impl<'a> Prepares<'a> {
 
     /// Prepares one participant. `has_locks` says whether the transaction may have locked keys in others.
     async fn prepare(&self, group: GroupId, share: &GroupShare, has_locks: bool) -> Result<Replies, Failure> {
+        let is_round = self.locking.round_patience.is_some();
         let prepare = Command::Prepare(Prepare {
             id: self.id,
             participants: self.participants(),
             start_ms: self.start_times.get(&group).copied().unwrap_or(0),
-            is_pipeline: self.locking.prepare_by.is_some(),
+            is_pipeline: is_round,
             txn: share.txn(),
         });
-        let batch = Batch::new(&[share.with_results(prepare)]).with_latch(self.locking.latch);
+        let mut batch = Batch::new(&[share.with_results(prepare)]).with_latch(self.locking.latch);
+        batch.is_round = is_round;
         let mut give_up_at = Instant::now() + self.patience(has_locks);
         let mut may_extend = self.locking.conflicts == 0 && self.locking.latch.is_none();
         loop {
@@ -215,23 +235,26 @@ impl<'a> Prepares<'a> {
 
     /// Returns how long a prepare may wait for its keys.
     fn patience(&self, has_locks: bool) -> Duration {
-        let Locking { conflicts, latch, prepare_by } = self.locking;
-        let remaining = left(prepare_by.unwrap_or(self.deadline.at()));
+        let Locking { conflicts, latch, round_patience } = self.locking;
+        let remaining = round_patience.unwrap_or_else(|| left(self.deadline.at()));
         if latch.is_some() {
             Duration::ZERO
         } else if !has_locks || mutant!(TxnDeadlock) {
             remaining
         } else if conflicts == 0 {
-            remaining.min(self.coordinator.router.with_round_trips(TXN_UNORDERED_WAIT))
+            let wait = if round_patience.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
+            remaining.min(self.coordinator.router.with_round_trips(wait))
         } else {
             // Ordered prepares cannot deadlock with each other, but with a script that holds latches and reads another key.
-            remaining.min(TXN_OVERDUE * conflicts)
+            round_patience.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
         }
     }
 
     /// Queues the decision for the participants, if there is one.
     fn conclude(mut self, votes: Votes) -> AttemptResult {
+        let sent = (self.start_times.len() - votes.unsent) as u64;
         let (decision, result) = votes.count();
+        self.coordinator.prepares.record(sent, decision == Some(true));
         mutant!(CommitTwice => if decision.is_none() {
             self.active = None;
             return Err(Failure::Conflict(self.participants()[0]));

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::Error;
-use quorate_state::command::{Command, Condition, Delegated, ProposalTag, Replies, Reply, Txn, TxnId};
+use quorate_state::command::{
+    Command, Condition, Delegated, DelegatedResult, ProposalTag, Replies, Reply, Txn, TxnId,
+};
+use serde::{Deserialize, Serialize};
 
 use crate::WriteOk;
 use crate::limits::TXN_LARGE_BYTES;
@@ -18,7 +20,7 @@ pub(super) type Shares = BTreeMap<GroupId, GroupShare>;
 pub(super) type AttemptResult = Result<BTreeMap<GroupId, Replies>, Failure>;
 
 /// Why an attempt has not committed. Nothing was changed, unless it is an error with an unknown outcome.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Failure {
     /// A key was held by another transaction, or a resolver has aborted this one.
     Conflict(GroupId),
@@ -27,7 +29,12 @@ pub(super) enum Failure {
     /// A group had no reachable leader.
     Leaderless(GroupId, Error),
     Error(Error),
-    /// A group has rejected its share with this reply.
+    /// A forwarded request was not received, or its proposal was refused. It needs new proposal ids.
+    Fenced,
+    /// A request is too much for a round in this group.
+    OverBudget(GroupId),
+    /// A group has rejected its share with this reply. A round has no conditions, so it never reports this.
+    #[serde(skip)]
     Rejected(WriteOk),
 }
 
@@ -49,13 +56,22 @@ pub(super) struct GroupShare {
     /// The index of each command in the full transaction.
     pub(super) indexes: Vec<usize>,
     /// The results that the group stores for the nodes that have delegated their proposals.
-    pub(super) results: Vec<(ProposalTag, Bytes)>,
+    pub(super) results: Vec<(ProposalTag, DelegatedResult)>,
 }
 
 impl GroupShare {
     pub(super) fn txn(&self) -> Txn {
         let Self { is_measured, unlocks, .. } = *self;
         Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
+    }
+
+    /// Appends the share of another request. Neither has conditions.
+    pub(super) fn append(&mut self, other: &Self) {
+        let first = self.commands.len();
+        self.commands.extend_from_slice(&other.commands);
+        for (tag, _) in &other.results {
+            self.results.push((tag.clone(), DelegatedResult::Replies(first..self.commands.len())));
+        }
     }
 
     /// Makes a commit store the results of other nodes' proposals, if there are any.
@@ -72,6 +88,11 @@ impl GroupShare {
         watched.chain(self.commands.iter().map(Command::total_bytes)).sum::<usize>()
             >= TXN_LARGE_BYTES.min(unstaged_bytes_max())
     }
+}
+
+/// Returns the estimated size of all commands, in bytes.
+pub(super) fn total_bytes(shares: &Shares) -> usize {
+    shares.values().flat_map(|share| &share.commands).map(Command::total_bytes).sum()
 }
 
 /// Merges the groups' replies into command order, converting their times to that of the last group.

@@ -60,7 +60,7 @@ impl Admission {
     /// Rejects a write if this node's disk has failed or is full, most voters' disks are full, or the memory
     /// limit is reached. Metadata writes are exempt from the limits, so that nodes can still be added and
     /// removed.
-    pub(super) fn admit_write(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
+    pub(crate) fn admit_write(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         self.router.admit_leading(replica)?;
         let group = replica.id();
         if group == META_GROUP || batch.count == 0 {
@@ -202,6 +202,12 @@ impl Admission {
         operations.for_each(|namespace| self.rates.consume(&namespace, 1, now_ns));
         Ok(())
     }
+}
+
+/// Rejects a batch that adds data to a full namespace.
+pub(crate) fn check_namespace_quotas(replica: &Group, batch: &Batch) -> Result<(), Declined> {
+    let Some(detail) = replica.quotas().refusal(batch) else { return Ok(()) };
+    Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
 }
 
 /// Returns the size of the large values that the batch copies to other keys, if it has any.

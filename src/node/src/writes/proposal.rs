@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use super::Writer;
+use super::admission::check_namespace_quotas;
 use super::large_command::staged_batch;
 use crate::deadline::{left, millis_until};
 use crate::errors::contention_timeout;
@@ -261,9 +262,7 @@ impl Writer {
         }
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
-        if let Some(detail) = replica.quotas().refusal(executed) {
-            return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
-        }
+        check_namespace_quotas(&replica, executed)?;
         let waiting = replica.latches().await_keys(executed);
         let wait_until = wait_deadline(deadline);
         let give_up_at = batch.patience.and_then(|patience| Instant::now().checked_add(patience));

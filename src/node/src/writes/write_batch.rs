@@ -68,7 +68,7 @@ impl Class {
         // The leader looks for a staged command, and for the declared size of a large value, only in the first command.
         let is_staged = Stage::declared_bytes(&request.commands).is_some()
             || ApplyStaged::first_of(&request.commands).is_some();
-        if is_staged || request.latch.is_some() || request.count == 0 {
+        if is_staged || request.is_round || request.latch.is_some() || request.count == 0 {
             None
         } else if request.is_txn_step {
             Some(Self::TxnStep)

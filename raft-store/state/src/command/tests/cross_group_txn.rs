@@ -180,8 +180,10 @@ fn resolve_before_prepare_aborts_transaction() {
 #[test]
 fn delegated_result_can_be_recovered_only_after_a_commit() {
     let id = ProposalId { sender: Sender { node: 2, incarnation: 1 }, sequence: 0 };
-    let results =
-        vec![(ProposalTag { id, acknowledged_below: 0, acknowledged: Vec::new() }, "result".into())];
+    let results = vec![(
+        ProposalTag { id, acknowledged_below: 0, acknowledged: Vec::new() },
+        DelegatedResult::Replies(0..1),
+    )];
     let delegated =
         Command::Delegated(Delegated { results, commit: Box::new(Command::Prepare(participate(1_000))) });
     for commits in [false, true] {

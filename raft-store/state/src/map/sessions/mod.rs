@@ -71,9 +71,12 @@ impl Session {
         for &acknowledged in &tag.acknowledged {
             self.acknowledge(acknowledged);
         }
-        let is_settled =
-            tag.id.sequence < self.forgotten_below || self.records.contains_key(&tag.id.sequence);
-        !is_settled && self.bytes < SESSION_BYTES_MAX
+        !self.refuses(tag.id.sequence)
+    }
+
+    fn refuses(&self, sequence: u64) -> bool {
+        let is_settled = sequence < self.forgotten_below || self.records.contains_key(&sequence);
+        is_settled || self.bytes >= SESSION_BYTES_MAX
     }
 
     /// Drops a record, unless it is a fence. That stays until `forgotten_below` takes over its purpose.
@@ -123,6 +126,10 @@ impl Sessions {
     /// Does the same as [`Self::admit`] for a delegated proposal, but leaves it open.
     pub(crate) fn accepts(&mut self, tag: &ProposalTag, now_ms: u64) -> bool {
         self.touch(tag.id.sender, now_ms).accepts(tag)
+    }
+
+    pub(crate) fn refuses(&self, id: ProposalId) -> bool {
+        self.all.get(&id.sender).is_some_and(|session| session.refuses(id.sequence))
     }
 
     /// Stores the result of a delegated proposal that was accepted and has committed.

@@ -4,9 +4,9 @@ use quorate_base::key::Key;
 use quorate_base::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
 
 use crate::command::{
-    BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, Expiry, Get, Incr, Prepare,
-    ProposalId, ProposalTag, Recover, Rejection, ReleaseSlots, Reply, Sender, Set, TaggedProposal, Txn,
-    TxnId, replies,
+    BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, DelegatedResult, Expiry, Get, Incr,
+    Prepare, ProposalId, ProposalTag, Recover, Rejection, ReleaseSlots, Reply, Sender, Set, TaggedProposal,
+    Txn, TxnId, replies,
 };
 use crate::map::{Lookup, SlotSet, TtlMap};
 use crate::snapshot::{ChunkWriter, SnapshotValidator, read_all};
@@ -166,7 +166,9 @@ fn restarts_of_a_node_leave_a_limited_number_of_sessions() {
 
 /// Increments the counter on behalf of these proposals, if it meets the condition. Each result is its sequence number.
 fn delegated(sequences: &[u64], condition: Condition) -> Command {
-    let result = |&sequence: &u64| (tag(sequence, 0, &[]).unwrap(), Bytes::from(sequence.to_string()));
+    let result = |&sequence: &u64| {
+        (tag(sequence, 0, &[]).unwrap(), DelegatedResult::Given(sequence.to_string().into()))
+    };
     let commit = Box::new(Command::Txn(Txn::new(vec![(key(), condition)], vec![incr()])));
     Command::Delegated(Delegated { results: sequences.iter().map(result).collect(), commit })
 }

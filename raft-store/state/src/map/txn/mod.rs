@@ -342,16 +342,12 @@ impl TtlMap {
 /// Prepared transactions.
 impl Transactions {
     /// Keeps the results of delegated proposals until a prepared transaction commits.
-    pub(crate) fn defer_results<'r>(
-        &mut self,
-        id: TxnId,
-        results: impl Iterator<Item = (ProposalId, &'r Bytes)>,
-    ) {
+    pub(crate) fn defer_results(&mut self, id: TxnId, results: impl Iterator<Item = (ProposalId, Bytes)>) {
         let txns = self.make_mut();
         let Some(txn) = txns.prepared.get_mut(&id) else { return };
         for (proposal, result) in results {
             txns.prepared_bytes += result.len();
-            txn.results.push((proposal, result.clone()));
+            txn.results.push((proposal, result));
         }
     }
 
@@ -543,6 +539,11 @@ impl Transactions {
 
     pub(super) fn is_prepared(&self, id: TxnId) -> bool {
         self.shared.as_ref().is_some_and(|txns| txns.prepared.contains_key(&id))
+    }
+
+    /// Returns the group time (ms) at which an unfinished transaction was prepared.
+    pub fn prepared_since(&self, id: TxnId) -> Option<u64> {
+        Some(self.shared.as_ref()?.prepared.get(&id)?.since_ms)
     }
 
     /// Returns the slots that this transaction has released, while it is undecided.

@@ -1,0 +1,178 @@
+//! Sends an unconditional cross-group write to the node that runs the rounds, exactly once
+//! (`docs/decisions/coordinator.md`).
+//!
+//! The request has a proposal id in each of its groups, under which that group stores its replies at the commit. If no
+//! response arrives, the client's node recovers the replies from all groups, or one group fences the request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
+use quorate_base::{GroupId, NodeId, mutant, task};
+use quorate_common::error::{Error, ErrorKind};
+use quorate_group::wire;
+use quorate_net::transport::{CallError, Responder};
+use quorate_state::command::{
+    DelegatedResult, ProposalTag, Replies, decode_commands, encode_commands, put_replies, replies,
+};
+use quorate_util::outcome::Outcome;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::Coordinator;
+use super::delegation::DelegatedProposal;
+use super::shares::{AttemptResult, Failure, GroupShare, Shares, total_bytes};
+use crate::deadline::{deadline_in, left, millis_until};
+use crate::limits::{ROUND_FORWARDS_MAX, ROUND_QUEUE_BYTES_MAX};
+use crate::metadata::META_GROUP;
+use crate::routing::{record_forwarded, unknown};
+use crate::rpc;
+
+impl Coordinator {
+    /// Returns the node whose rounds all requests should join: the leader of the meta group, because it reaches a
+    /// majority. Without one, it is the first node that has not failed.
+    pub fn round_node(&self) -> NodeId {
+        let router = &self.router;
+        let is_usable = |node: &NodeId| *node == router.id || !router.has_failed(*node);
+        let leader = router.storage.replicas.get(META_GROUP).and_then(|meta| meta.status().leader());
+        let first = || router.metadata()?.nodes.keys().copied().find(is_usable);
+        leader.filter(is_usable).or_else(first).unwrap_or(router.id)
+    }
+
+    /// Commits a request in a round. After several `failures` it stays here, because the other node may not reach
+    /// its groups.
+    pub(super) async fn submit(
+        &self,
+        shares: &Arc<Shares>,
+        failures: u32,
+        deadline: Instant,
+    ) -> AttemptResult {
+        let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
+        let charge = (total_bytes(shares) * nodes).min(ROUND_QUEUE_BYTES_MAX);
+        let Ok(_charged) = timeout_at(deadline, self.queue_budget.acquire_many(charge as u32)).await else {
+            let detail = format!(
+                "this node's cross-group writes filled its {} bytes of their queue until the deadline; try again",
+                ROUND_QUEUE_BYTES_MAX / nodes
+            );
+            return Err(Error::not_applied(ErrorKind::Timeout, detail).into());
+        };
+        let node = self.round_node();
+        if node == self.router.id || failures >= ROUND_FORWARDS_MAX {
+            self.queue.join(shares.clone(), deadline).await
+        } else {
+            self.forward(node, shares, deadline).await
+        }
+    }
+
+    async fn forward(&self, node: NodeId, shares: &Shares, deadline: Instant) -> AttemptResult {
+        let proposals: Vec<DelegatedProposal> = shares.keys().map(|&group| self.delegate(group)).collect();
+        let body = wire::encode(|out| put_request(out, shares, &proposals, deadline));
+        let started_at = Instant::now();
+        let response = tokio::select! {
+            biased;
+            response = self.router.call_unless_failed(node, rpc::JOIN_ROUND, body, left(deadline)) => response,
+            () = self.await_replacement(node) => Err(CallError::Lost("another node runs the rounds".into())),
+        };
+        record_forwarded(started_at);
+        match response.map(|response| wire::decode(response, read_response)) {
+            Ok(Ok(Err(Failure::Error(error)))) if error.outcome == Some(Outcome::Unknown) => {}
+            Ok(Ok(result)) => return result,
+            Err(CallError::NotSent(_) | CallError::Refused(_)) => return Err(Failure::Fenced),
+            Ok(Err(_)) | Err(CallError::Lost(_)) => {}
+        }
+        mutant!(ForwardTwice => return Err(Failure::Fenced));
+        recover(shares, &proposals, deadline).await
+    }
+
+    /// Returns if a node is late and no longer runs the rounds. It may be cut off from all nodes but this one.
+    async fn await_replacement(&self, node: NodeId) {
+        loop {
+            sleep_until(self.probe_deadline()).await;
+            if self.round_node() != node {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn serve_forwarded(
+        self: &Arc<Self>,
+        body: Bytes,
+        responder: Responder,
+    ) -> Result<(), DecodeError> {
+        let (shares, deadline) = wire::decode(body, read_request)?;
+        let this = self.clone();
+        task::spawn(async move {
+            let result = this.queue.join(Arc::new(shares), deadline).await;
+            responder.send(wire::encode(|out| put_response(out, &result)));
+        });
+        Ok(())
+    }
+}
+
+/// Learns the outcome of a request from its groups. Every attempt needs all of them, so one fence is enough.
+async fn recover(shares: &Shares, proposals: &[DelegatedProposal<'_>], deadline: Instant) -> AttemptResult {
+    let mut queries = FuturesUnordered::new();
+    for (&group, proposal) in shares.keys().zip(proposals) {
+        queries.push(async move { (group, proposal.recover(deadline).await) });
+    }
+    let mut recovered = BTreeMap::new();
+    let mut failure = None;
+    while let Some((group, stored)) = queries.next().await {
+        match stored {
+            Ok(None) => return Err(Failure::Fenced),
+            Ok(Some(stored)) => {
+                let malformed =
+                    |error| unknown(group, deadline, format!("its stored reply is malformed: {error}"));
+                let own = wire::decode(stored, replies).and_then(Replies::decompressed).map_err(malformed)?;
+                recovered.insert(group, own);
+            }
+            Err(error) => failure = Some(Failure::Error(error)),
+        }
+    }
+    failure.map_or(Ok(recovered), Err)
+}
+
+fn put_request(out: &mut Vec<u8>, shares: &Shares, proposals: &[DelegatedProposal], deadline: Instant) {
+    put_varint(out, millis_until(deadline));
+    for ((group, share), proposal) in shares.iter().zip(proposals) {
+        put_value(out, &(group, proposal.tag(), share.commands.len()));
+        put_bytes(out, &encode_commands(share.commands.iter()));
+    }
+}
+
+fn read_request(input: &mut Decoder) -> Result<(Shares, Instant), DecodeError> {
+    let deadline = deadline_in(input.varint()?);
+    let mut shares = Shares::new();
+    while shares.is_empty() || input.remaining() > 0 {
+        let (group, tag, count): (GroupId, ProposalTag, usize) = input.value()?;
+        let commands = decode_commands(input.bytes()?, count)?;
+        // This node's own leaders trust what it encodes, and an entry that does not decode stops a replica.
+        if !commands.iter().all(|command| command.can_be_nested()) {
+            return Err(DecodeError::Invalid("command in a transaction"));
+        }
+        let results = vec![(tag, DelegatedResult::Replies(0..count))];
+        shares.insert(group, GroupShare { commands, results, ..GroupShare::default() });
+    }
+    Ok((shares, deadline))
+}
+
+fn put_response(out: &mut Vec<u8>, result: &AttemptResult) {
+    put_value(out, &result.as_ref().err());
+    for (group, replies) in result.iter().flatten() {
+        put_value(out, group);
+        put_replies(out, replies);
+    }
+}
+
+fn read_response(input: &mut Decoder) -> Result<AttemptResult, DecodeError> {
+    if let Some(failure) = input.value()? {
+        return Ok(Err(failure));
+    }
+    let mut all = BTreeMap::new();
+    while input.remaining() > 0 {
+        all.insert(input.value()?, replies(input)?);
+    }
+    Ok(Ok(all))
+}

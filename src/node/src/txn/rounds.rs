@@ -1,0 +1,332 @@
+//! The queue of unconditional cross-group writes, and the rounds that commit them (`docs/decisions/coordinator.md`).
+//!
+//! A round commits the waiting requests as one transaction, so that they share their log entries and cannot conflict
+//! with each other. The next round follows its `Finish`. Locks provide the safety, so it costs only speed if two
+//! rounds overlap or two nodes run them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quorate_base::{GroupId, task};
+use quorate_common::batching::{BatchFault, retry_size};
+use quorate_common::error::{Error, ErrorKind};
+use quorate_state::command::{Rejection, Replies, Reply, TxnId};
+use quorate_util::random;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::Coordinator;
+use super::prepares::{Locking, Prepares};
+use super::shares::{AttemptResult, Failure, Shares, total_bytes};
+use crate::WriteOk;
+use crate::deadline::left;
+use crate::errors::contention_timeout;
+use crate::limits::{
+    ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_HELD_PAUSE, ROUND_PATIENCE, ROUND_PATIENCE_FACTOR,
+    ROUND_SCREENED_FOR, ROUTE_PAUSE, TXN_START_TIME_AGE_MAX,
+};
+use crate::routing::wait_deadline;
+
+/// The requests that wait for a round at this node.
+#[derive(Debug, Default)]
+pub(super) struct RoundQueue {
+    state: Mutex<QueueState>,
+    joined: Notify,
+}
+
+#[derive(Debug, Default)]
+struct QueueState {
+    /// By the order of their arrival.
+    waiting: BTreeMap<u64, Request>,
+    arrivals: u64,
+    screen_until: Option<Instant>,
+    /// The groups whose requests are returned at once, and the reason.
+    unavailable: BTreeMap<GroupId, Error>,
+}
+
+#[derive(Debug)]
+struct Request {
+    number: u64,
+    shares: Arc<Shares>,
+    /// After this time it joins no round, so that its client learns in time that it was not applied.
+    join_by: Instant,
+    deadline: Instant,
+    /// How long its round waits for keys.
+    patience: Duration,
+    /// The most requests that its round may have.
+    round_size_max: usize,
+    response: oneshot::Sender<Response>,
+}
+
+#[derive(Debug)]
+struct Response {
+    result: AttemptResult,
+    /// The request's patience, which it keeps if it joins again.
+    patience: Duration,
+}
+
+impl Request {
+    fn respond(self, result: AttemptResult) {
+        // The receiver is gone if the request was cancelled or has timed out.
+        let _ = self.response.send(Response { result, patience: self.patience });
+    }
+}
+
+impl RoundQueue {
+    /// Commits a request in one of this node's rounds. While one of its keys is held, it waits outside them.
+    pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
+        let join_by = wait_deadline(deadline);
+        let mut patience = ROUND_PATIENCE;
+        loop {
+            let (response, mut responded) = oneshot::channel();
+            let number = {
+                let mut state = self.state.lock();
+                state.arrivals += 1;
+                let number = state.arrivals;
+                let shares = shares.clone();
+                let round_size_max = usize::MAX;
+                let request =
+                    Request { number, shares, join_by, deadline, patience, round_size_max, response };
+                state.waiting.insert(number, request);
+                number
+            };
+            self.joined.notify_one();
+            let mut response = timeout_at(join_by, &mut responded).await;
+            if response.is_err() {
+                if self.state.lock().waiting.remove(&number).is_some() {
+                    return Err(contention_timeout().into());
+                }
+                response = timeout_at(deadline, responded).await;
+            }
+            let Ok(Ok(response)) = response else {
+                let detail =
+                    "the write may or may not have been applied: its transaction was not decided in time";
+                return Err(Error::unknown(ErrorKind::Timeout, detail).into());
+            };
+            match response.result {
+                Err(Failure::Conflict(_)) if left(join_by) > ROUND_HELD_PAUSE => {
+                    sleep(ROUND_HELD_PAUSE).await
+                }
+                Err(Failure::Conflict(_)) => return Err(contention_timeout().into()),
+                result => return result,
+            }
+            patience = response.patience;
+        }
+    }
+
+    /// Takes the first requests, as many as fit into a round.
+    fn take_round(&self) -> Vec<Request> {
+        let state = &mut *self.state.lock();
+        let now = Instant::now();
+        let mut round = Vec::new();
+        let mut size_max = usize::MAX;
+        let mut commands = 0;
+        let mut bytes = 0;
+        while let Some(next) = state.waiting.first_entry() {
+            let request = next.get();
+            let outage = request.shares.keys().find_map(|group| state.unavailable.get_key_value(group));
+            if let Some((&group, error)) = outage {
+                next.remove().respond(Err(Failure::Leaderless(group, error.clone())));
+                continue;
+            }
+            if request.join_by <= now || request.response.is_closed() {
+                next.remove().respond(Err(contention_timeout().into()));
+                continue;
+            }
+            size_max = size_max.min(request.round_size_max);
+            commands += request.shares.values().map(|share| share.commands.len()).sum::<usize>();
+            bytes += total_bytes(&request.shares);
+            let fits = round.len() < size_max && commands <= ROUND_COMMANDS_MAX && bytes <= ROUND_BYTES_MAX;
+            if !fits && !round.is_empty() {
+                break;
+            }
+            round.push(next.remove());
+        }
+        round
+    }
+
+    /// Returns the requests of an aborted round to their places.
+    fn put_back(&self, round: Vec<Request>) {
+        self.state.lock().waiting.extend(round.into_iter().map(|request| (request.number, request)));
+        self.joined.notify_one();
+    }
+
+    fn screen_next_rounds(&self) {
+        self.state.lock().screen_until = Some(Instant::now() + ROUND_SCREENED_FOR);
+    }
+}
+
+impl Coordinator {
+    /// Commits the requests in this node's queue. Never returns.
+    pub async fn run_rounds(self: Arc<Self>) {
+        loop {
+            // Ready requests join, and the resolver sends the `Finish` of the previous round.
+            yield_now().await;
+            let round = self.queue.take_round();
+            if !round.is_empty() {
+                // If all its groups are unavailable, a round cannot even abort. It must not stop the other groups.
+                let wait_max = 2 * left(self.probe_deadline());
+                let _ = timeout(wait_max, task::spawn(self.clone().run_round(round))).await;
+            } else if timeout(TXN_START_TIME_AGE_MAX / 2, self.queue.joined.notified()).await.is_err() {
+                task::spawn(self.clone().refresh_times());
+            }
+        }
+    }
+
+    /// Reads the times of remote groups, so that the first write after a pause need not.
+    async fn refresh_times(self: Arc<Self>) {
+        let Some(metadata) = self.router.metadata().filter(|_| self.round_node() == self.router.id) else {
+            return;
+        };
+        for &group in metadata.groups.keys() {
+            if self.router.storage.replicas.get(group).is_none() {
+                let _ = self.probe(group, self.probe_deadline()).await;
+            }
+        }
+    }
+
+    async fn run_round(self: Arc<Self>, mut round: Vec<Request>) {
+        let is_screened = self.queue.state.lock().screen_until > Some(Instant::now());
+        if is_screened {
+            round = self.screen_round(round).await;
+        }
+        let failure = match self.commit_round(&round).await {
+            Ok(replies) => return distribute(replies, round),
+            Err(Failure::Rejected(WriteOk { reply: Reply::Rejected(Rejection::Missing), .. })) => {
+                Failure::Fenced
+            }
+            Err(Failure::Rejected(rejected)) => Failure::OverBudget(rejected.group),
+            Err(failure) => failure,
+        };
+        let fault = match &failure {
+            Failure::Leaderless(group, error) => {
+                self.exclude_group(*group, error);
+                return self.queue.put_back(round);
+            }
+            Failure::Conflict(_) => {
+                for request in &mut round {
+                    request.patience = request.patience.saturating_mul(ROUND_PATIENCE_FACTOR);
+                }
+                self.queue.screen_next_rounds();
+                return self.queue.put_back(round);
+            }
+            Failure::Error(error) if BatchFault::of(error) == BatchFault::Unknown => BatchFault::Unknown,
+            // The leaders have accepted each request of a screened round, so the cause is their sum.
+            _ if is_screened || matches!(failure, Failure::OverBudget(_)) => BatchFault::OverBudget,
+            _ => BatchFault::Refused,
+        };
+        let Some(size) = retry_size(round.len(), fault) else {
+            for request in round {
+                request.respond(Err(failure.clone()));
+            }
+            return;
+        };
+        if fault == BatchFault::Refused {
+            // Screening tries each request on its own, without a transaction for each.
+            self.queue.screen_next_rounds();
+        } else {
+            for request in &mut round {
+                request.round_size_max = size;
+            }
+        }
+        self.queue.put_back(round);
+    }
+
+    /// Prepares the groups in parallel, and after a conflict once more in order.
+    async fn commit_round(&self, round: &[Request]) -> AttemptResult {
+        let Some(first) = round.first() else { return Ok(BTreeMap::new()) };
+        let Request { mut deadline, mut join_by, mut patience, .. } = *first;
+        let mut shares = Shares::new();
+        for request in round {
+            deadline = deadline.max(request.deadline);
+            join_by = join_by.min(request.join_by);
+            patience = patience.max(request.patience);
+            for (&group, share) in request.shares.iter() {
+                shares.entry(group).or_default().append(share);
+            }
+        }
+        let patience = self.router.with_round_trips(patience.min(left(join_by)).max(ROUND_PATIENCE));
+        let mut locking = Locking { conflicts: 0, latch: None, round_patience: Some(patience) };
+        loop {
+            let prepares =
+                Prepares::begin(self, TxnId(random::bits128()), &shares, locking, deadline).await?;
+            match prepares.commit(&shares).await {
+                Err(Failure::Conflict(_)) if locking.conflicts == 0 => locking.conflicts += 1,
+                result => return result,
+            }
+        }
+    }
+
+    /// Responds to the requests that a leader would refuse or keep waiting, and returns the others.
+    async fn screen_round(self: &Arc<Self>, round: Vec<Request>) -> Vec<Request> {
+        let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        for (index, request) in round.iter().enumerate() {
+            for &group in request.shares.keys() {
+                by_group.entry(group).or_default().push(index);
+            }
+        }
+        let mut queries = Vec::new();
+        for (&group, indexes) in &by_group {
+            queries.push(
+                self.screen(group, indexes.iter().map(|&index| &round[index].shares[&group]).collect()),
+            );
+        }
+        let mut failures = vec![None; round.len()];
+        for (found, indexes) in join_all(queries).await.into_iter().zip(by_group.values()) {
+            for (failure, &index) in found.into_iter().zip(indexes) {
+                if let Some(Failure::Leaderless(group, error)) = &failure {
+                    self.exclude_group(*group, error);
+                }
+                failures[index] = failures[index].take().or(failure);
+            }
+        }
+        let mut accepted = Vec::with_capacity(round.len());
+        for (request, failure) in round.into_iter().zip(failures) {
+            if let Some(failure) = failure {
+                self.queue.screen_next_rounds();
+                request.respond(Err(failure));
+            } else {
+                accepted.push(request);
+            }
+        }
+        accepted
+    }
+
+    /// Keeps the requests for a group out of the rounds, until it serves a read again or is removed.
+    fn exclude_group(self: &Arc<Self>, group: GroupId, error: &Error) {
+        if self.queue.state.lock().unavailable.insert(group, error.clone()).is_some() {
+            return;
+        }
+        let this = self.clone();
+        task::spawn(async move {
+            while this.probe(group, this.probe_deadline()).await.is_err()
+                && !this.router.is_removed(group)
+                && !this.router.storage.replicas.is_stopping()
+            {
+                sleep(ROUTE_PAUSE).await;
+            }
+            this.queue.state.lock().unavailable.remove(&group);
+        });
+    }
+}
+
+/// Gives each request of a committed round its replies.
+fn distribute(replies: BTreeMap<GroupId, Replies>, round: Vec<Request>) {
+    let mut results = vec![BTreeMap::new(); round.len()];
+    for (group, Replies { time_ms, replies }) in replies {
+        let mut replies = replies.into_iter();
+        for (request, result) in round.iter().zip(&mut results) {
+            if let Some(share) = request.shares.get(&group) {
+                let replies = replies.by_ref().take(share.commands.len()).collect();
+                result.insert(group, Replies { time_ms, replies });
+            }
+        }
+    }
+    for (request, result) in round.into_iter().zip(results) {
+        request.respond(Ok(result));
+    }
+}

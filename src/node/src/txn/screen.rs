@@ -1,0 +1,77 @@
+//! Screening: a leader reports which requests would make a round fail, without a log entry.
+//!
+//! The report may be outdated when the round prepares. That costs only another abort.
+
+use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_group::{Batch, Group, wire};
+use quorate_state::command::{Command, Prepare, TxnId, decode_commands, encode_commands};
+
+use super::Coordinator;
+use super::shares::{Failure, GroupShare};
+use crate::deadline::left;
+use crate::limits::ROUND_HELD_AFTER;
+use crate::routing::{Attempt, attempt_of};
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded};
+use crate::writes::admission::check_namespace_quotas;
+
+impl Coordinator {
+    /// Returns for each share why its group would not prepare it on its own now, if there is a reason.
+    pub(super) async fn screen(&self, group: GroupId, shares: Vec<&GroupShare>) -> Vec<Option<Failure>> {
+        let mut prepares = Vec::with_capacity(shares.len());
+        for share in shares {
+            prepares.push(share.with_results(Command::Prepare(Prepare::lock(TxnId(0), share.txn()))));
+        }
+        let prepares = &prepares;
+        let deadline = self.probe_deadline();
+        let attempt = |node| async move {
+            if node == self.router.id {
+                return attempt_of(self.screen_local(group, prepares));
+            }
+            let body = wire::encode(|out| {
+                put_value(out, &(group, prepares.len()));
+                put_bytes(out, &encode_commands(prepares.iter()));
+            });
+            let response = self.router.call_unless_failed(node, rpc::SCREEN, body, left(deadline)).await;
+            match response.map(|response| wire::decode(response, Decoder::value)) {
+                Ok(Ok(response)) => attempt_of(response),
+                Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
+                Err(error) => Attempt::Unavailable(error.to_string()),
+            }
+        };
+        let found = self.router.until_done(group, deadline, attempt).await;
+        found.unwrap_or_else(|error| vec![Some(Failure::Leaderless(group, error)); prepares.len()])
+    }
+
+    pub(crate) fn serve_screen(&self, body: Bytes) -> Result<Bytes, DecodeError> {
+        let ((group, count), encoded) = wire::decode(body, |input| Ok((input.value()?, input.bytes()?)))?;
+        let found = self.screen_local(group, &decode_commands(encoded, count)?);
+        Ok(wire::encode(|out| put_value(out, &found)))
+    }
+
+    fn screen_local(&self, group: GroupId, prepares: &[Command]) -> Forwarded<Vec<Option<Failure>>> {
+        let replica = self.router.storage.replicas.get(group).ok_or(Declined::NotLeader(None))?;
+        prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica)).collect()
+    }
+
+    fn obstacle_to(&self, prepare: &Command, replica: &Group) -> Forwarded<Option<Failure>> {
+        let batch = Batch::new(&[prepare]);
+        let admitted = self.writer.admission.admit_write(replica, &batch);
+        match admitted.and_then(|()| check_namespace_quotas(replica, &batch)) {
+            Err(Declined::Error(error)) => return Ok(Some(Failure::Error(error))),
+            other => other?,
+        }
+        if replica.latches().is_held_for(prepare, self.router.with_round_trips(ROUND_HELD_AFTER)) {
+            return Ok(Some(Failure::Conflict(replica.id())));
+        }
+        let map = replica.map().read();
+        let (_, owned) = map.owned();
+        if !prepare.keys().all(|key| owned.contains(key.slot())) {
+            return Ok(Some(Failure::Moving(replica.id())));
+        }
+        let Command::Delegated(delegated) = prepare else { return Ok(None) };
+        Ok(delegated.results.iter().any(|(tag, _)| map.refuses_proposal(tag.id)).then_some(Failure::Fenced))
+    }
+}
