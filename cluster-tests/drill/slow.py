@@ -13,7 +13,7 @@ from support.processes import WAIT_SECONDS_MAX, wait_until
 SLOW, VERY_SLOW = 150_000, 400_000
 # The thread of a node that writes and syncs its log.
 THREAD = "wal"
-# Clients, and pipelined writes per client: more than fit in two entries (`PROPOSALS_IN_FLIGHT_MAX`, `PACKED_COMMANDS_MAX`).
+# Clients, and pipelined writes per client: more than fit in two entries (`FULL_PROPOSALS_IN_FLIGHT_MAX`).
 BURST_CLIENTS, BURST_WRITES = 60, 1000
 
 

@@ -289,6 +289,11 @@ impl Group {
         self.batcher.queued()
     }
 
+    /// Returns whether any proposal is queued or in flight.
+    pub fn is_proposing(&self) -> bool {
+        self.batcher.is_proposing()
+    }
+
     /// Returns the number of reads and writes that this replica has executed since it was opened.
     pub fn operations(&self) -> u64 {
         self.reads.lookups() + self.entry_sizes().get_sample_sum() as u64

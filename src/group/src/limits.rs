@@ -9,7 +9,9 @@ pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
 /// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
 /// Maximum number of entries that one group has in flight in Raft, apart from those with only clean-up.
-pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
+pub const PROPOSALS_IN_FLIGHT_MAX: usize = 16;
+/// Replaces [`PROPOSALS_IN_FLIGHT_MAX`] once the entries in flight would together fill one.
+pub const FULL_PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 /// How long the clean-up of a cross-group transaction waits for another write, to share its log entry.
 pub const CLEANUP_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of keys that one log entry evicts. Removing them takes a few milliseconds.
@@ -23,9 +25,9 @@ pub const EVICTION_PROBES_MIN: usize = 1024;
 /// Number of adjacent keys sampled from each random position.
 pub const EVICTION_RUN: usize = 16;
 /// Number of changes after which a selected victim that still exists counts as a lost eviction. Evictions in
-/// flight span at most [`PROPOSALS_IN_FLIGHT_MAX`] entries.
+/// flight span at most [`FULL_PROPOSALS_IN_FLIGHT_MAX`] full entries.
 pub const EVICTION_LOST_AFTER: u64 =
-    (PROPOSALS_IN_FLIGHT_MAX * quorate_base::limits::BATCH_COMMANDS_MAX) as u64;
+    (FULL_PROPOSALS_IN_FLIGHT_MAX * quorate_base::limits::BATCH_COMMANDS_MAX) as u64;
 /// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
 pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most

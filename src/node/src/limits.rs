@@ -60,17 +60,6 @@ pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 pub const OPERATIONS_KEPT_MAX: usize = 64;
 /// Maximum number of times that a batch of writes yields to collect more requests.
 pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
-/// With at least this many requests in flight on a node, new ones wait for the next group commit.
-pub const GROUP_COMMIT_REQUESTS_MIN: usize = 8;
-/// Maximum time for which one group commit round delays the next.
-pub const GROUP_COMMIT_WAIT_MAX: Duration = Duration::from_millis(5);
-/// The percentage of a group commit round's clients that the next round waits for.
-pub const GROUP_COMMIT_RETURNING_PERCENT: usize = 80;
-/// How long a group commit round waits for the previous round's clients to write again. Timer granularity
-/// adds up to a millisecond.
-pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
-/// A batch of this many bytes skips the group commit wait, since they justify an entry of their own.
-pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of voters of the meta group. Further nodes are its learners.
 pub const META_VOTERS_MAX: usize = 5;
 /// How often a write that waits for its reply checks whether the group has another leader.

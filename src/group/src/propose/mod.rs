@@ -9,6 +9,7 @@ mod async_ack;
 mod cleanup;
 mod pause;
 pub(crate) mod throttle;
+mod window;
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -36,14 +37,13 @@ use quorate_state::command::{
 };
 use raft_store::types::{LeaderId, TypeConfig};
 use throttle::WriteThrottle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
+use window::Window;
 
 use crate::leadership::{Leadership, NotLeader};
-use crate::limits::{
-    CLEANUP_DELAY, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
-};
+use crate::limits::{CLEANUP_DELAY, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_QUEUED_MAX};
 use crate::snapshot::throttle::SnapshotThrottle;
 
 /// The random id of a transaction's latches. It is the same in all groups.
@@ -218,6 +218,7 @@ pub(crate) struct Batcher {
     pub(crate) cleanup: Arc<Cleanup>,
     pub(crate) throttle: Arc<WriteThrottle>,
     gate: Arc<PauseGate>,
+    window: Arc<Window>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -245,6 +246,7 @@ impl Batcher {
         let throttle = Arc::new(WriteThrottle::default());
         let cleanup = Arc::new(Cleanup::default());
         let gate = Arc::new(PauseGate::default());
+        let window = Arc::new(Window::default());
         let worker = BatchWorker {
             gate: gate.clone(),
             cleanup: cleanup.clone(),
@@ -255,12 +257,12 @@ impl Batcher {
             leadership,
             proposals,
             queued: queued.clone(),
-            in_flight: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
+            window: window.clone(),
             #[cfg(feature = "mutants")]
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
-        Self { async_writes, cleanup, throttle, gate, queue, queued }
+        Self { async_writes, cleanup, throttle, gate, window, queue, queued }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -309,6 +311,10 @@ impl Batcher {
         &self.queued.sizes
     }
 
+    pub(crate) fn is_proposing(&self) -> bool {
+        self.queued() > 0 || !self.window.is_empty()
+    }
+
     pub(crate) fn queued(&self) -> usize {
         self.queued.commands.load(Ordering::Relaxed)
     }
@@ -341,7 +347,7 @@ struct BatchWorker {
     received: VecDeque<Proposal>,
     cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
-    in_flight: Arc<Semaphore>,
+    window: Arc<Window>,
     gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
     snapshot_throttle: Arc<SnapshotThrottle>,
@@ -372,14 +378,14 @@ impl BatchWorker {
             if first.batch.is_cleanup() && self.received.is_empty() {
                 self.await_carrier(first.since + CLEANUP_DELAY).await;
             }
-            let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
+            self.window.await_space(|| self.leadership.map.read().last_entry_bytes()).await;
             self.throttle.admit().await;
             let pass = self.gate.enter().await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {
                     self.evict_before_write(leader).await;
-                    self.propose(leader, first, permit, pass).await;
+                    self.propose(leader, first, pass).await;
                 }
                 Err(NotLeader(hint)) => self.reject_queued(first, &ProposeError::NotLeader(hint)),
             }
@@ -458,17 +464,12 @@ impl BatchWorker {
         }
     }
 
-    async fn propose(
-        &mut self,
-        leader: LeaderId,
-        first: Proposal,
-        permit: OwnedSemaphorePermit,
-        pass: GatePass,
-    ) {
+    async fn propose(&mut self, leader: LeaderId, first: Proposal, pass: GatePass) {
         let proposals = self.take_for_entry(first);
         // Clean-up that has found no carrier must not cost the next write a round trip.
-        let permit = proposals.iter().any(|proposal| !proposal.batch.is_cleanup()).then_some(permit);
+        let has_writes = proposals.iter().any(|proposal| !proposal.batch.is_cleanup());
         let (entry, waiters) = self.pack(proposals);
+        let in_flight = has_writes.then(|| self.window.add(&entry));
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
         self.throttle.charge(entry.as_bytes().len());
@@ -477,7 +478,7 @@ impl BatchWorker {
         task::spawn(async move {
             let outcome = outcome.await;
             snapshot_throttle.record_latency(started.elapsed());
-            drop(permit);
+            drop(in_flight);
             drop(pass);
             send_results(outcome, waiters);
         });

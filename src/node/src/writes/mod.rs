@@ -1,7 +1,6 @@
 //! Writes within one group, which its leader applies exactly once.
 
 pub(crate) mod admission;
-mod group_commit;
 pub(crate) mod large_command;
 pub(crate) mod proposal;
 pub(crate) mod staging;

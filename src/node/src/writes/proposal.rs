@@ -224,8 +224,7 @@ impl Writer {
     ) -> Attempt<Replies> {
         tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
         if node == self.router.id {
-            let requests = batch.request_starts.len() + 1;
-            return attempt_of(self.propose_local(group, batch.clone(), requests, deadline).await);
+            return attempt_of(self.propose_local(group, batch.clone(), deadline).await);
         }
         let started = Instant::now();
         let body = rpc::put_write(group, millis_until(deadline), batch, trace::current_trace().as_deref());
@@ -244,20 +243,19 @@ impl Writer {
         Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
     }
 
-    /// Proposes a batch to the local replica. The group commit expects `requests` more once it is applied.
+    /// Proposes a batch to the local replica.
     pub(super) async fn propose_local(
         &self,
         group: GroupId,
         batch: Batch,
-        requests: usize,
         deadline: Instant,
     ) -> Forwarded<Replies> {
         let Some(replica) = self.router.storage.replicas.get(group) else {
             return Err(Declined::NotLeader(None));
         };
         self.admission.admit_write(&replica, &batch)?;
-        // The queue of a leader that has lost its quorum does not move, so the outcome would be unknown.
-        if replica.proposals_queued() > 0 && replica.status().leader().is_none() {
+        // A leader that has lost its quorum commits nothing, so the outcome would be unknown.
+        if replica.is_proposing() && replica.status().leader().is_none() {
             return Err(Declined::NotLeader(None));
         }
         let staged = staged_batch(&replica, &batch);
@@ -283,7 +281,6 @@ impl Writer {
         };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();
-        let _round = (!batch.is_cleanup()).then(|| self.group_commit.join(requests));
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => {

@@ -6,6 +6,7 @@
 //! again on its own.
 
 use std::mem::replace;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -19,13 +20,13 @@ use quorate_common::trace::{Protocol, RequestContext, RequestTimings, RequestTra
 use quorate_group::Batch;
 use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::admission::Admission;
-use super::group_commit::GroupCommit;
 use super::large_command::is_large_command;
 use super::proposal::Proposals;
-use crate::limits::GROUP_COMMIT_BYTES_MAX;
+use crate::limits::GROUP_COMMIT_YIELDS_MAX;
 use crate::routing::Router;
 use crate::routing::unknown;
 use crate::rpc::Forwarded;
@@ -112,7 +113,8 @@ pub struct Writer {
     /// The checks that precede a proposal.
     pub admission: Admission,
     write_batches: Batches<OpenWrites, BatchResult>,
-    pub(super) group_commit: Arc<GroupCommit>,
+    /// Counts the requests for all groups, so that their batches close together and share a sync.
+    arrivals: AtomicU64,
     pub(crate) proposals: Proposals,
     /// Receives the staged values that are no longer needed.
     pub(super) resolver: mpsc::Sender<DecidedTxn>,
@@ -124,7 +126,7 @@ impl Writer {
             this: this.clone(),
             admission: Admission::new(router.clone()),
             write_batches: Batches::default(),
-            group_commit: Arc::default(),
+            arrivals: AtomicU64::new(0),
             proposals: Proposals::new(router.id),
             resolver,
             router,
@@ -147,7 +149,7 @@ impl Writer {
                 |open| open.accepts(group, class, size),
                 |open| open.add(group, class, request),
             );
-            self.group_commit.arrive();
+            self.arrivals.fetch_add(1, Ordering::Relaxed);
             if let Some(execution) = execution
                 && let Some(writer) = self.this.upgrade()
             {
@@ -169,14 +171,8 @@ impl Writer {
 
     async fn execute_batch(self: Arc<Self>, mut execution: Execution<OpenWrites, BatchResult>) {
         let opened_at = Instant::now();
-        let (group, is_urgent) =
-            execution.inspect(|open| (open.group, is_urgent(&open.requests[0], open.bytes)));
-        // A remote leader holds the batch for its own group commit.
-        if !is_urgent && self.router.storage.replicas.get(group).is_some_and(|replica| replica.leads()) {
-            self.group_commit.next().await;
-        }
-        self.group_commit.gather().await;
-        let (OpenWrites { mut requests, trace, .. }, deadline) = execution.close();
+        self.gather().await;
+        let (OpenWrites { group, mut requests, trace, .. }, deadline) = execution.close();
         let open_for = opened_at.elapsed();
         let context = RequestContext::new(Protocol::Resp, trace, false);
         let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
@@ -194,7 +190,19 @@ impl Writer {
         });
     }
 
-    /// Proposes a batch that another node has sent, in this node's next group commit.
+    /// Lets the requests that are ready arrive. One poll of the sockets wakes many tasks, and a larger entry saves
+    /// more than a yield costs.
+    async fn gather(&self) {
+        for _ in 0..GROUP_COMMIT_YIELDS_MAX {
+            let before = self.arrivals.load(Ordering::Relaxed);
+            yield_now().await;
+            if self.arrivals.load(Ordering::Relaxed) == before {
+                return;
+            }
+        }
+    }
+
+    /// Proposes a batch that another node has sent.
     pub(crate) async fn serve_write(
         &self,
         group: GroupId,
@@ -202,22 +210,12 @@ impl Writer {
         deadline: Instant,
     ) -> Forwarded<Replies> {
         // Clean-up is no request of a client, and the next write to its keys waits until it is queued.
-        if batch.is_cleanup() {
-            return self.propose_local(group, batch, 0, deadline).await;
+        if !batch.is_cleanup() {
+            self.arrivals.fetch_add(1, Ordering::Relaxed);
+            self.gather().await;
         }
-        self.group_commit.arrive();
-        if !is_urgent(&batch, batch.commands.len()) {
-            self.group_commit.next().await;
-            self.group_commit.gather().await;
-        }
-        self.propose_local(group, batch, 1, deadline).await
+        self.propose_local(group, batch, deadline).await
     }
-}
-
-/// Returns whether a batch skips the wait for a group commit: it may be acknowledged at once, or justifies an entry of
-/// its own.
-fn is_urgent(batch: &Batch, bytes: usize) -> bool {
-    batch.replication == ReplicationMode::Async || bytes >= GROUP_COMMIT_BYTES_MAX
 }
 
 fn take_replies(all: &mut Replies, first: usize, count: usize) -> Replies {
