@@ -24,6 +24,8 @@ pub const EVICTION_SAMPLE_PER_KEY: usize = 8;
 pub const EVICTION_PROBES_MIN: usize = 1024;
 /// Number of adjacent keys sampled from each random position.
 pub const EVICTION_RUN: usize = 16;
+/// Maximum number of entries in flight that evict keys. Each evicts half of the excess.
+pub const EVICTIONS_IN_FLIGHT_MAX: usize = 2;
 /// Number of changes after which a selected victim that still exists counts as a lost eviction. Evictions in
 /// flight span at most [`FULL_PROPOSALS_IN_FLIGHT_MAX`] full entries.
 pub const EVICTION_LOST_AFTER: u64 =

@@ -37,13 +37,15 @@ use quorate_state::command::{
 };
 use raft_store::types::{LeaderId, TypeConfig};
 use throttle::WriteThrottle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
 use window::Window;
 
 use crate::leadership::{Leadership, NotLeader};
-use crate::limits::{CLEANUP_DELAY, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_QUEUED_MAX};
+use crate::limits::{
+    CLEANUP_DELAY, EVICTIONS_IN_FLIGHT_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_QUEUED_MAX,
+};
 use crate::snapshot::throttle::SnapshotThrottle;
 
 /// The random id of a transaction's latches. It is the same in all groups.
@@ -258,6 +260,7 @@ impl Batcher {
             proposals,
             queued: queued.clone(),
             window: window.clone(),
+            evictions: Arc::new(Semaphore::new(EVICTIONS_IN_FLIGHT_MAX)),
             #[cfg(feature = "mutants")]
             ahead: crate::mutants::Ahead::default(),
         };
@@ -348,6 +351,8 @@ struct BatchWorker {
     cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
     window: Arc<Window>,
+    /// Has a permit for each entry with an eviction that may be in flight.
+    evictions: Arc<Semaphore>,
     gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
     snapshot_throttle: Arc<SnapshotThrottle>,
@@ -468,7 +473,10 @@ impl BatchWorker {
         let proposals = self.take_for_entry(first);
         // Clean-up that has found no carrier must not cost the next write a round trip.
         let has_writes = proposals.iter().any(|proposal| !proposal.batch.is_cleanup());
-        let (entry, waiters) = self.pack(proposals);
+        // The excess does not reflect the evictions in flight yet, and each of them removes half of it.
+        let may_evict = self.evictions.clone().try_acquire_owned().ok();
+        let (evict, evicting) = may_evict.and_then(|permit| Some((self.evict()?, permit))).unzip();
+        let (entry, waiters) = self.pack(proposals, evict);
         let in_flight = has_writes.then(|| self.window.add(&entry));
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
@@ -478,6 +486,7 @@ impl BatchWorker {
         task::spawn(async move {
             let outcome = outcome.await;
             snapshot_throttle.record_latency(started.elapsed());
+            drop(evicting);
             drop(in_flight);
             drop(pass);
             send_results(outcome, waiters);
@@ -540,9 +549,8 @@ impl BatchWorker {
         taken
     }
 
-    /// Packs proposals into one entry. If the group is over its quota, an
-    /// eviction command is appended; its reply has no waiter.
-    fn pack(&self, proposals: Vec<Proposal>) -> (CommandBatch, Waiters) {
+    /// Packs proposals into one entry. An eviction is appended, and its reply has no waiter.
+    fn pack(&self, proposals: Vec<Proposal>, evict: Option<Command>) -> (CommandBatch, Waiters) {
         let mut packer = BatchBuilder::new();
         let mut waiters = Waiters::new();
         let (now, mut needs_sync) = (Instant::now(), false);
@@ -556,7 +564,7 @@ impl BatchWorker {
             }
         }
         self.record_entry_size(&waiters);
-        if let Some(evict) = self.evict() {
+        if let Some(evict) = evict {
             packer.push(&evict);
             needs_sync =
                 needs_sync || self.leadership.applied.evictor.has_sync_keys(&self.leadership.map.read());
