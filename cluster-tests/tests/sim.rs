@@ -190,6 +190,57 @@ fn group_bootstraps_after_its_first_candidate_is_lost() {
 }
 
 #[test]
+fn small_mset_takes_three_round_trips() {
+    assert_valid(Profile::RoundTrips, 0..1);
+}
+
+#[test]
+fn increments_are_applied_once_when_the_coordinator_crashes() {
+    assert_valid(Profile::CoordinatorCrash, 0..2);
+}
+
+#[test]
+fn full_namespace_does_not_fail_the_other_requests_of_a_round() {
+    assert_valid(Profile::FullNamespace, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn popular_keys_cause_few_aborts_and_log_entries() {
+    assert_valid(Profile::PopularKeys, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn rounds_do_not_starve_other_requests() {
+    assert_valid(Profile::FairRounds, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn more_clients_do_not_halve_the_throughput() {
+    assert_valid(Profile::ManyClients, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn throughput_recovers_after_slow_scripts() {
+    assert_valid(Profile::SlowScripts, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn throughput_recovers_after_the_coordinator_changes_or_pauses() {
+    assert_valid(Profile::CoordinatorChange, 0..1);
+}
+
+#[test]
+#[ignore = "long: simulates six nodes under load"]
+fn other_groups_serve_when_one_loses_its_quorum_during_a_round() {
+    assert_valid(Profile::LostQuorum, 0..2);
+}
+
+#[test]
 fn interrupted_sweep_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let resume = dir.path().join("done");

@@ -149,6 +149,29 @@ pub enum Script {
     LostCandidate,
 }
 
+/// A measurement of the coordinator of cross-group writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    /// Cross-group writes to a thousand keys, compared with a million.
+    PopularKeys,
+    /// Other requests need the keys that consecutive rounds lock.
+    FairRounds,
+    /// Cross-group writes of 768 clients, compared with 48.
+    ManyClients,
+    /// A quota refuses one client's cross-group writes.
+    FullNamespace,
+    /// Single cross-group writes over links with a long delay.
+    RoundTrips,
+    /// A key of the rounds is latched for long, once and then repeatedly.
+    SlowScripts,
+    /// The coordinator changes, and then pauses.
+    CoordinatorChange,
+    /// The coordinator is killed during a round. With odd seeds it loses power.
+    CoordinatorCrash,
+    /// A group loses its quorum during a round. With odd seeds its leader survives.
+    LostQuorum,
+}
+
 /// The parameters of one simulation, derived from its seed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
@@ -174,6 +197,8 @@ pub struct Plan {
     pub redis: Option<CacheLimit>,
     /// The faults that precede the random ones.
     pub script: Option<Script>,
+    /// The scenario that replaces the random workloads and faults.
+    pub scenario: Option<Scenario>,
     /// The number of clients.
     pub clients: u64,
     /// How many of the first clients are pinned to one node and only read. Other clients get stuck on a
@@ -238,6 +263,7 @@ impl Plan {
             distance_max_ns: 0,
             redis: None,
             script: None,
+            scenario: None,
             clients: random.random_range(3..=8),
             pinned_readers: 0,
             pinned_reads: Consistency::Lease,

@@ -7,7 +7,7 @@ use quorate_checker::history::Consistency;
 
 use crate::clock::MS;
 use crate::net::Link;
-use crate::plan::{DurabilityMode, Fault, Plan, Script};
+use crate::plan::{CacheLimit, DurabilityMode, Fault, Plan, Scenario, Script};
 use crate::seed::Seed;
 
 /// The area that a simulation concentrates on.
@@ -76,6 +76,24 @@ pub enum Profile {
     FailedLeader,
     /// Scripted: a group's first candidate loses its disk after it has requested votes.
     LostCandidate,
+    /// Scenario: cross-group writes to a thousand keys, compared with a million.
+    PopularKeys,
+    /// Scenario: other requests need the keys that consecutive rounds lock.
+    FairRounds,
+    /// Scenario: cross-group writes of 768 clients, compared with 48.
+    ManyClients,
+    /// Scenario: a quota refuses one client's cross-group writes.
+    FullNamespace,
+    /// Scenario: single cross-group writes over links with a long delay.
+    RoundTrips,
+    /// Scenario: a key of the rounds is latched for long, once and then repeatedly.
+    SlowScripts,
+    /// Scenario: the coordinator changes, and then pauses.
+    CoordinatorChange,
+    /// Scenario: the coordinator is killed during a round. With odd seeds it loses power.
+    CoordinatorCrash,
+    /// Scenario: a group loses its quorum during a round. With odd seeds its leader survives.
+    LostQuorum,
 }
 
 impl Profile {
@@ -110,6 +128,15 @@ impl Profile {
             Self::Redis => "redis",
             Self::FailedLeader => "failed-leader",
             Self::LostCandidate => "lost-candidate",
+            Self::PopularKeys => "popular-keys",
+            Self::FairRounds => "fair-rounds",
+            Self::ManyClients => "many-clients",
+            Self::FullNamespace => "full-namespace",
+            Self::RoundTrips => "round-trips",
+            Self::SlowScripts => "slow-scripts",
+            Self::CoordinatorChange => "coordinator-change",
+            Self::CoordinatorCrash => "coordinator-crash",
+            Self::LostQuorum => "lost-quorum",
         }
     }
 
@@ -158,11 +185,33 @@ impl Plan {
             link: Link { latency_ns: 5 * MS, ..link },
             ..three.clone()
         };
+        let measured = |scenario| Self {
+            scenario: Some(scenario),
+            redis: Some(CacheLimit::None),
+            nodes: 6,
+            groups: 6,
+            sync_ns: (2 * MS, 2 * MS),
+            // Without jitter, all seeds would have almost the same schedule.
+            link: Link { jitter_ns: 2 * MS, ..link },
+            ..scripted.clone()
+        };
         match profile {
             Profile::All => self,
             Profile::Redis => calm.for_redis(seed),
             Profile::FailedLeader => Self { script: Some(Script::FailedLeader), ..scripted },
             Profile::LostCandidate => Self { script: Some(Script::LostCandidate), ..scripted },
+            Profile::PopularKeys => measured(Scenario::PopularKeys),
+            Profile::FairRounds => measured(Scenario::FairRounds),
+            Profile::ManyClients => measured(Scenario::ManyClients),
+            Profile::FullNamespace => measured(Scenario::FullNamespace),
+            // All syncs of a write together take less than one of these delays.
+            Profile::RoundTrips => {
+                Self { link: Link { latency_ns: 25 * MS, ..link }, ..measured(Scenario::RoundTrips) }
+            }
+            Profile::SlowScripts => measured(Scenario::SlowScripts),
+            Profile::CoordinatorChange => measured(Scenario::CoordinatorChange),
+            Profile::CoordinatorCrash => measured(Scenario::CoordinatorCrash),
+            Profile::LostQuorum => measured(Scenario::LostQuorum),
             Profile::Leases => Self {
                 faults: vec![Fault::Bridge, Fault::IsolateLeader, Fault::Pause, Fault::Kill],
                 fault_interval_ns: 300 * MS,

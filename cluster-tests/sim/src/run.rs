@@ -14,7 +14,7 @@ use crate::faults::Nemesis;
 use crate::observer::ReplicaObserver;
 use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
-use crate::redis::RedisWorkload;
+use crate::redis::{RedisWorkload, run_scenario};
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::{check_entry_count, check_transfers};
@@ -47,6 +47,9 @@ impl Run {
     /// Runs all phases. Returns the coverage of the failover check, or the first violation.
     pub(crate) fn run_all_phases(&mut self) -> Result<Coverage, Violation> {
         self.bootstrap()?;
+        if let Some(scenario) = self.cluster.plan.scenario {
+            return run_scenario(self, scenario).map(|()| Coverage::default());
+        }
         check_entry_count(self)?;
         replication_modes::configure(self)?;
         let mut redis = RedisWorkload::start(self)?;
@@ -100,6 +103,10 @@ impl Run {
         }
         if self.cluster.plan.large_value_clients > 0 {
             self.staged_chunks_max = self.staged_chunks_max.max(self.cluster.staged_chunks());
+        }
+        // A digest after every entry would dominate a scenario, which compares the replicas at its end.
+        if self.cluster.plan.scenario.is_some() {
+            return Ok(());
         }
         self.observer.observe(&self.cluster)
     }

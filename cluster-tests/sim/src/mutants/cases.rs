@@ -104,11 +104,11 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::StaggeredCheckpoints, 200, Profile::Redis),
     case(Mutant::PopIgnoresOtherKeys, 100, Profile::Redis),
     case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
-    case(Mutant::ForwardTwice, 40, Profile::Commits),
+    case(Mutant::ForwardTwice, 12, Profile::CoordinatorCrash),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 23] = [
+pub(super) const PROFILES: [Profile; 24] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -132,6 +132,7 @@ pub(super) const PROFILES: [Profile; 23] = [
     Profile::Liveness,
     Profile::Outages,
     Profile::Redis,
+    Profile::CoordinatorCrash,
 ];
 
 #[cfg(test)]

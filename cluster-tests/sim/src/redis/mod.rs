@@ -8,6 +8,7 @@
 mod clients;
 mod command;
 mod connection;
+mod coordinator;
 mod copies;
 mod generator;
 mod history;
@@ -27,6 +28,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 pub(crate) use self::connection::Server;
+pub(crate) use self::coordinator::run_scenario;
 use self::copies::{Kind, LocalCopy};
 use self::generator::{Generator, Mix};
 use self::history::History;

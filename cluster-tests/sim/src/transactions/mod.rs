@@ -22,7 +22,7 @@ use self::backups::Backups;
 pub(crate) use self::backups::take_backup;
 use self::client::{TxnClient, TxnRequest};
 pub(crate) use self::contention::check_contention;
-pub(crate) use self::entry_count::check_entry_count;
+pub(crate) use self::entry_count::{check_entry_count, log_entries};
 pub(crate) use self::final_checks::{check_transfers, check_unlocked, read_large_lists};
 pub(crate) use self::list_keys::ListNames;
 use self::request::TxnResponse;

@@ -1,0 +1,152 @@
+//! The coordinator or a participant fails during a round.
+
+use quorate_base::GroupId;
+use quorate_node::metadata::META_GROUP;
+use quorate_test_resp::Value;
+use rand::Rng;
+
+use super::load::{Pace, increments, mget, multi};
+use super::{Bench, Prepares, REQUEST_TIMEOUT, Result, WITHIN_NS};
+use crate::clock::MS;
+use crate::outcome::Violation;
+
+/// The time in which busy clients fill consecutive rounds, in ns.
+const WARM_UP_NS: u64 = 60 * MS;
+
+/// Waits until a round has sent its prepares. The seed decides how far they have come.
+fn await_round_in_flight(bench: &mut Bench) -> Result {
+    bench.run.pass(WARM_UP_NS)?;
+    let before = Prepares::of(&bench.run.cluster).committed;
+    bench.run.until("a round commits", WITHIN_NS, |cluster| Prepares::of(cluster).committed > before)?;
+    // The next round follows at once. The lowest bit of the seed is left to select a variant.
+    bench.run.pass((1 + bench.run.cluster.seed.0 / 2 % 6) * MS)
+}
+
+/// Returns the values of counters. One that cannot be read is `None`.
+fn read_counters(bench: &mut Bench, node: u64, counters: &[String]) -> Result<Vec<Option<usize>>> {
+    let read = bench.request(node, mget(counters))?;
+    Ok(read.values().map(|value| value.bulk_text()?.parse().ok()).collect())
+}
+
+pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
+    let coordinator = bench.coordinator()?;
+    // A client crashes with its node, after which nobody would know how many increments to expect.
+    let mut others = bench.nodes();
+    others.retain(|&node| node != coordinator);
+    let counters = bench.key_per_group("counter");
+    let pipeline = increments(&counters, 1);
+    let load = bench.start_load(&others, 15, Pace::Busy, move |random| {
+        if random.random_bool(0.5) { multi(pipeline.clone()) } else { pipeline.clone() }
+    });
+    await_round_in_flight(bench)?;
+    // After a power loss, no closed connection tells the other nodes of the crash.
+    let loses_power = !bench.run.cluster.seed.0.is_multiple_of(2);
+    bench.machine(coordinator).crash(loses_power);
+    let crashed_ns = bench.now_ns();
+    bench.run.until("new requests get replies", WITHIN_NS, |_| {
+        load.count(|request| request.due_ns > crashed_ns) >= 30
+    })?;
+    let requests = bench.finish("increments across the crash", load, REQUEST_TIMEOUT)?;
+
+    let mut replies = vec![Vec::new(); counters.len()];
+    for request in &requests {
+        let numbers = request.values().filter_map(|value| match value {
+            Value::Integer(number) => Some(*number),
+            _ => None,
+        });
+        for (of_counter, number) in replies.iter_mut().zip(numbers) {
+            of_counter.push(number);
+        }
+    }
+    let count = requests.len();
+    let mut inexact = 0;
+    for mut of_counter in replies {
+        of_counter.sort_unstable();
+        inexact += usize::from(!of_counter.into_iter().eq(1..=count as i64));
+    }
+    bench.require(inexact == 0, format!("{inexact} counters have skipped or repeated a reply"));
+    let values = read_counters(bench, others[0], &counters)?;
+    bench.require(
+        values == vec![Some(count); counters.len()],
+        format!("the counters are {values:?} after {count} increments"),
+    );
+    Ok(())
+}
+
+/// Two nodes to kill, and the groups that have no quorum without them.
+#[derive(Debug)]
+struct Outage {
+    victims: [u64; 2],
+    groups: Vec<GroupId>,
+}
+
+/// Returns the smallest outage that spares the coordinator and the quorum of the meta group.
+fn choose_outage(bench: &mut Bench, kills_leader: bool) -> Result<Outage> {
+    let coordinator = bench.coordinator()?;
+    let mut nodes = bench.nodes();
+    nodes.retain(|&node| node != coordinator);
+    let cluster = &bench.run.cluster;
+    let mut outages = Vec::new();
+    for (index, &first) in nodes.iter().enumerate() {
+        for &second in &nodes[index + 1..] {
+            let victims = [first, second];
+            let loses_quorum = |&group: &GroupId| {
+                let voters = bench.voters(group);
+                2 * voters.iter().filter(|voter| !victims.contains(voter)).count() <= voters.len()
+            };
+            let groups: Vec<GroupId> = (0..=cluster.plan.groups).filter(loses_quorum).collect();
+            let mut leaders = groups.iter().filter_map(|&group| cluster.leader_of(group));
+            if !groups.contains(&META_GROUP) && leaders.any(|node| victims.contains(&node) == kills_leader) {
+                outages.push(Outage { victims, groups });
+            }
+        }
+    }
+    let smallest = outages.into_iter().min_by_key(|outage| outage.groups.len());
+    smallest.ok_or_else(|| Violation::new("coordinator", format!("no outage fits: {}", cluster.describe())))
+}
+
+pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
+    let kills_leader = bench.run.cluster.seed.0.is_multiple_of(2);
+    let outage = choose_outage(bench, kills_leader)?;
+    bench.run.cluster.trace.event(format!("{outage:?}, kills the leader: {kills_leader}"));
+    let mut survivors = bench.nodes();
+    survivors.retain(|node| !outage.victims.contains(node));
+    let counters = bench.key_per_group("counter");
+    let available = (1..).zip(&counters).filter(|(group, _)| !outage.groups.contains(group));
+    let available: Vec<String> = available.map(|(_, counter)| counter.clone()).collect();
+    let start = |bench: &Bench, clients, pace, commands: Vec<String>| {
+        bench.start_load(&survivors, clients, pace, move |_| commands.clone())
+    };
+    let affected = start(bench, 8, Pace::Busy, multi(increments(&counters, 1)));
+    // Adding zero needs the same locks, and leaves the counters equal.
+    let sharing = start(bench, 8, Pace::Busy, multi(increments(&available, 0)));
+    await_round_in_flight(bench)?;
+    for victim in outage.victims {
+        bench.machine(victim).crash(false);
+    }
+    sharing.stop();
+    let pace = Pace::Every(500 * MS);
+    let later = start(bench, 4, pace, multi(increments(&available, 0)));
+    let single = start(bench, 4, pace, increments(&available[..1], 0));
+    // The outage outlasts the first affected requests, so their successors arrive during it too.
+    bench.run.pass(REQUEST_TIMEOUT.as_nanos() as u64 + 200 * MS)?;
+    single.stop();
+    bench.finish("other groups, when the quorum is lost", sharing, REQUEST_TIMEOUT)?;
+    bench.finish("other groups, during the outage", later, REQUEST_TIMEOUT)?;
+    bench.finish("a single key of the interrupted round", single, REQUEST_TIMEOUT)?;
+    let aborted = Prepares::of(&bench.run.cluster).aborted;
+    bench.require(aborted > 0, format!("{aborted} prepares were aborted"));
+
+    for victim in outage.victims {
+        bench.machine(victim).start();
+    }
+    let affected = bench.drain(affected)?;
+    let succeeded = affected.iter().filter(|request| request.error().is_none()).count();
+    let values = read_counters(bench, survivors[0], &counters)?;
+    let is_possible = values[0].is_some_and(|value| (succeeded..=affected.len()).contains(&value));
+    bench.require(
+        is_possible && values == vec![values[0]; counters.len()],
+        format!("the counters are {values:?} after {succeeded} of {} increments succeeded", affected.len()),
+    );
+    Ok(())
+}
