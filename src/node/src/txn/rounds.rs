@@ -26,8 +26,8 @@ use crate::WriteOk;
 use crate::deadline::left;
 use crate::errors::contention_timeout;
 use crate::limits::{
-    ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_HELD_PAUSE, ROUND_PATIENCE, ROUND_PATIENCE_FACTOR,
-    ROUND_SCREENED_FOR, ROUTE_PAUSE, TXN_START_TIME_AGE_MAX,
+    ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_HELD_AFTER, ROUND_HELD_PAUSE, ROUND_PATIENCE,
+    ROUND_PATIENCE_FACTOR, ROUND_SCREENED_FOR, ROUTE_PAUSE, TXN_START_TIME_AGE_MAX,
 };
 use crate::routing::wait_deadline;
 
@@ -44,6 +44,8 @@ struct QueueState {
     waiting: BTreeMap<u64, Request>,
     arrivals: u64,
     screen_until: Option<Instant>,
+    /// How long the latest round without a conflict took to commit.
+    round_duration: Duration,
     /// The groups whose requests are returned at once, and the reason.
     unavailable: BTreeMap<GroupId, Error>,
 }
@@ -254,7 +256,12 @@ impl Coordinator {
         loop {
             let prepares =
                 Prepares::begin(self, TxnId(random::bits128()), &shares, locking, deadline).await?;
+            let began_at = Instant::now();
             match prepares.commit(&shares).await {
+                Ok(replies) if locking.conflicts == 0 => {
+                    self.queue.state.lock().round_duration = began_at.elapsed();
+                    return Ok(replies);
+                }
                 Err(Failure::Conflict(_)) if locking.conflicts == 0 => locking.conflicts += 1,
                 result => return result,
             }
@@ -269,11 +276,13 @@ impl Coordinator {
                 by_group.entry(group).or_default().push(index);
             }
         }
+        // The query may overtake the `Finish` of the previous round. If the locks of a slow round counted as
+        // held, every screening would find some, and so prolong the screening forever.
+        let held_after = ROUND_HELD_AFTER + self.queue.state.lock().round_duration;
         let mut queries = Vec::new();
         for (&group, indexes) in &by_group {
-            queries.push(
-                self.screen(group, indexes.iter().map(|&index| &round[index].shares[&group]).collect()),
-            );
+            let shares = indexes.iter().map(|&index| &round[index].shares[&group]).collect();
+            queries.push(self.screen(group, shares, held_after));
         }
         let mut failures = vec![None; round.len()];
         for (found, indexes) in join_all(queries).await.into_iter().zip(by_group.values()) {

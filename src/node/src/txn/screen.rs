@@ -2,6 +2,8 @@
 //!
 //! The report may be outdated when the round prepares. That costs only another abort.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -11,7 +13,6 @@ use quorate_state::command::{Command, Prepare, TxnId, decode_commands, encode_co
 use super::Coordinator;
 use super::shares::{Failure, GroupShare};
 use crate::deadline::left;
-use crate::limits::ROUND_HELD_AFTER;
 use crate::routing::{Attempt, attempt_of};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
@@ -19,7 +20,13 @@ use crate::writes::admission::check_namespace_quotas;
 
 impl Coordinator {
     /// Returns for each share why its group would not prepare it on its own now, if there is a reason.
-    pub(super) async fn screen(&self, group: GroupId, shares: Vec<&GroupShare>) -> Vec<Option<Failure>> {
+    /// A held key is a reason once its holder is older than `held_after`.
+    pub(super) async fn screen(
+        &self,
+        group: GroupId,
+        shares: Vec<&GroupShare>,
+        held_after: Duration,
+    ) -> Vec<Option<Failure>> {
         let mut prepares = Vec::with_capacity(shares.len());
         for share in shares {
             prepares.push(share.with_results(Command::Prepare(Prepare::lock(TxnId(0), share.txn()))));
@@ -28,10 +35,10 @@ impl Coordinator {
         let deadline = self.probe_deadline();
         let attempt = |node| async move {
             if node == self.router.id {
-                return attempt_of(self.screen_local(group, prepares));
+                return attempt_of(self.screen_local(group, prepares, held_after));
             }
             let body = wire::encode(|out| {
-                put_value(out, &(group, prepares.len()));
+                put_value(out, &(group, prepares.len(), held_after));
                 put_bytes(out, &encode_commands(prepares.iter()));
             });
             let response = self.router.call_unless_failed(node, rpc::SCREEN, body, left(deadline)).await;
@@ -46,24 +53,35 @@ impl Coordinator {
     }
 
     pub(crate) fn serve_screen(&self, body: Bytes) -> Result<Bytes, DecodeError> {
-        let ((group, count), encoded) = wire::decode(body, |input| Ok((input.value()?, input.bytes()?)))?;
-        let found = self.screen_local(group, &decode_commands(encoded, count)?);
+        let ((group, count, held_after), encoded) =
+            wire::decode(body, |input| Ok((input.value()?, input.bytes()?)))?;
+        let found = self.screen_local(group, &decode_commands(encoded, count)?, held_after);
         Ok(wire::encode(|out| put_value(out, &found)))
     }
 
-    fn screen_local(&self, group: GroupId, prepares: &[Command]) -> Forwarded<Vec<Option<Failure>>> {
+    fn screen_local(
+        &self,
+        group: GroupId,
+        prepares: &[Command],
+        held_after: Duration,
+    ) -> Forwarded<Vec<Option<Failure>>> {
         let replica = self.router.storage.replicas.get(group).ok_or(Declined::NotLeader(None))?;
-        prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica)).collect()
+        prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica, held_after)).collect()
     }
 
-    fn obstacle_to(&self, prepare: &Command, replica: &Group) -> Forwarded<Option<Failure>> {
+    fn obstacle_to(
+        &self,
+        prepare: &Command,
+        replica: &Group,
+        held_after: Duration,
+    ) -> Forwarded<Option<Failure>> {
         let batch = Batch::new(&[prepare]);
         let admitted = self.writer.admission.admit_write(replica, &batch);
         match admitted.and_then(|()| check_namespace_quotas(replica, &batch)) {
             Err(Declined::Error(error)) => return Ok(Some(Failure::Error(error))),
             other => other?,
         }
-        if replica.latches().is_held_for(prepare, self.router.with_round_trips(ROUND_HELD_AFTER)) {
+        if replica.latches().is_held_for(prepare, self.router.with_round_trips(held_after)) {
             return Ok(Some(Failure::Conflict(replica.id())));
         }
         let map = replica.map().read();

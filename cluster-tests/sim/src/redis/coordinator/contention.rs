@@ -19,6 +19,8 @@ const KEYS_PER_REQUEST: usize = 10;
 const MANY_CLIENTS: u64 = 768;
 /// A request that waits this long has let dozens of rounds pass.
 const STARVED_AFTER: Duration = Duration::from_millis(500);
+/// With such syncs, a round holds its keys for longer than screening usually tolerates, in ns.
+const SLOW_SYNC_NS: u64 = 80 * MS;
 /// Increments its first and its last key. It has no spaces, because they separate the arguments.
 const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[#KEYS]))";
 
@@ -121,7 +123,19 @@ pub(super) fn full_namespace(bench: &mut Bench) -> Result {
             beside.prepares, beside.requests, usual.prepares, usual.requests
         ),
     );
-    Ok(())
+    screen_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
+}
+
+/// Regression test: screening took the locks of a slow previous round for held keys, and so never ended.
+fn screen_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
+    for node in bench.nodes() {
+        bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);
+    }
+    bench.request(1, refused)?;
+    let load = bench.start_load(&bench.nodes(), 12, Pace::Busy, |random| mset(&random_keys(random, 6, 60)));
+    bench.run.pass(12 * SLOW_SYNC_NS)?;
+    // A request waits for the round in progress and for its own. Each may have to wait for one other sync.
+    bench.finish("slow rounds after a refusal", load, Duration::from_nanos(5 * SLOW_SYNC_NS)).map(drop)
 }
 
 pub(super) fn round_trips(bench: &mut Bench) -> Result {
