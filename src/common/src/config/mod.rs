@@ -171,6 +171,8 @@ pub struct Config {
     /// The time after a write within which a tracking client receives the invalidation or is disconnected, in ms.
     /// The book promises the default, so there is no flag. Tests on a busy machine need more.
     pub tracking_timeout: u64,
+    /// Replaces the time limit of scripts and transactions, in ms. It is for tests too, and has no flag.
+    pub script_timeout: Option<u64>,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
     /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
@@ -251,6 +253,7 @@ impl Default for Config {
             verify_interval: 86_400_000,
             request_timeout: REQUEST_TIMEOUT_DEFAULT.as_millis() as u64,
             tracking_timeout: 1000,
+            script_timeout: None,
             heartbeat: 50,
             election_min: 250,
             election_max: 500,

@@ -124,7 +124,8 @@ async fn no_script_text_bypasses_command_checks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn time_limit_covers_the_whole_transaction() {
-    let (cluster, mut redis) = start().await;
+    let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.call("MULTI").await;
     redis.call("SET k 1").await;
     for _ in 0..100 {

@@ -250,7 +250,7 @@ async fn transaction_can_contain_scripts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_scripts_fail_without_affecting_the_node() {
-    let cluster = Cluster::single().await;
+    let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
     let addr = cluster.servers[0].resp;
     let endless = eval(&mut Redis::connect(addr).await, "local t = {} t[1] = t return t", &[], &[]).await;
     assert!(endless.contains("[[[-ERR reached lua stack limit]]]"), "{endless}");

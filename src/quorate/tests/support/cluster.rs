@@ -56,6 +56,7 @@ pub(crate) fn fresh_config(id: u64) -> Config {
         log_segment: LOG_SEGMENT_BYTES,
         request_timeout: REQUEST_TIMEOUT_MS,
         tracking_timeout: REQUEST_TIMEOUT_MS,
+        script_timeout: Some(REQUEST_TIMEOUT_MS),
         // Leaders stay where a test puts them.
         rebalance: false,
         ..Config::default()

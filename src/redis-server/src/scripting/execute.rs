@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use quorate_commands::limits::SCRIPT_TIME_MAX;
 use quorate_commands::lua::{self, LimitExceeded, ScriptFailure, charge_reply};
 use quorate_commands::protocol::Value;
 use quorate_state::reply_budget::ReplyBudget;
@@ -66,7 +65,7 @@ fn within_limits(
 ) -> (Box<Overlay>, Result<Vec<Value>, LimitExceeded>) {
     let is_single_data_command =
         !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
-    overlay.limit_time((!is_single_data_command).then_some(SCRIPT_TIME_MAX));
+    overlay.limit_time(!is_single_data_command);
     let start = overlay.savepoint();
     let mut replies = Vec::with_capacity(steps.len());
     for step in steps {

@@ -23,6 +23,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::commands;
 use quorate_commands::commands::collections::script_rejection;
 use quorate_commands::commands::spec::{DataCommand, Spec};
+use quorate_commands::limits::SCRIPT_TIME_MAX;
 use quorate_commands::lua::{LimitExceeded, MemoryPolicy, ScriptHost};
 use quorate_commands::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_commands::protocol::Value;
@@ -189,9 +190,11 @@ impl Overlay {
         self.has_large_collections
     }
 
-    /// Lets the following commands run for `limit` in total, but not past the deadline.
-    pub(super) fn limit_time(&mut self, limit: Option<Duration>) {
-        self.time_limit = limit.map_or(self.deadline, |limit| self.deadline.min(Instant::now() + limit));
+    /// Lets the following commands run until the deadline, or if `is_limited` for the time limit of a script.
+    pub(super) fn limit_time(&mut self, is_limited: bool) {
+        let limit =
+            self.node.storage().own_config.script_timeout.map_or(SCRIPT_TIME_MAX, Duration::from_millis);
+        self.time_limit = if is_limited { self.deadline.min(Instant::now() + limit) } else { self.deadline };
     }
 
     pub(super) fn time_limit(&self) -> Instant {
