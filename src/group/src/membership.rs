@@ -133,6 +133,11 @@ impl Members {
 
     /// Makes a learner a voter, if a majority of the voters, including the new one, is healthy.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
+        self.await_quorum(|| self.has_a_quorum_with(node)).await?;
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), false).await
+    }
+
+    fn has_a_quorum_with(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         let metrics = self.status.metrics();
         if !metrics.membership_config.nodes().any(|(&known, _)| known == node) {
@@ -149,7 +154,7 @@ impl Members {
                 majority(&voters),
             )));
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), false).await
+        Ok(())
     }
 
     /// Removes a voter from the group, and with it its replica.
@@ -202,12 +207,16 @@ impl Members {
     }
 
     /// Checks whether a voter can be removed. Both the current and the remaining voters need a healthy
-    /// majority, or the group could stop during the change or after it. A new leader
-    /// may not have a response from every voter yet, so the check is retried for a while.
+    /// majority, or the group could stop during the change or after it.
     pub async fn may_remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
+        self.await_quorum(|| self.leaves_a_quorum_without(node)).await
+    }
+
+    /// Repeats a check for a while, because a new or busy leader may lack recent responses from healthy voters.
+    async fn await_quorum(&self, check: impl Fn() -> Result<(), ChangeError>) -> Result<(), ChangeError> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
-            match self.leaves_a_quorum_without(node) {
+            match check() {
                 Err(ChangeError::WouldLoseQuorum(_)) if Instant::now() < until => {
                     tokio::time::sleep(TRANSFER_POLL).await;
                 }
