@@ -133,6 +133,8 @@ pub const ROUND_HELD_AFTER: Duration = Duration::from_millis(50);
 pub const ROUND_HELD_PAUSE: Duration = Duration::from_millis(20);
 /// How long rounds are screened after a request has made one fail or was screened out.
 pub const ROUND_SCREENED_FOR: Duration = Duration::from_secs(1);
+/// How often the node that runs the rounds checks that it knows a recent time of each group.
+pub const ROUND_TIMES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many failures at another node, a request joins the rounds of its own node.
 pub const ROUND_FORWARDS_MAX: u32 = 2;
 /// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with a new

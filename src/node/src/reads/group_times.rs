@@ -1,13 +1,12 @@
 //! The latest time of each group that this node's transactions have seen.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_group::Group;
 use tokio::time::Instant;
-
-use crate::limits::TXN_START_TIME_AGE_MAX;
 
 /// For each group, a group time in ms, and when this node learned it.
 #[derive(Debug, Default)]
@@ -21,9 +20,9 @@ impl GroupTimes {
     }
 
     /// Returns a time that the group has reached recently, in ms.
-    pub(crate) fn recent(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn recent(&self, group: GroupId, age_max: Duration) -> Option<u64> {
         let (time_ms, learned_at) = *self.0.lock().get(&group)?;
-        (learned_at.elapsed() < TXN_START_TIME_AGE_MAX).then_some(time_ms)
+        (learned_at.elapsed() < age_max).then_some(time_ms)
     }
 
     /// Returns whether a replica has yet to apply a prepare of this node.

@@ -47,7 +47,7 @@ use tokio::time::Instant;
 
 use crate::WriteOk;
 use crate::errors::{contention_timeout, just_migrated, no_key, nothing_written};
-use crate::limits::{ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR};
+use crate::limits::{ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR, TXN_START_TIME_AGE_MAX};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
@@ -263,7 +263,7 @@ impl Coordinator {
     /// Returns a recent lower bound on a group's time, in ms.
     async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
-        match own.max(self.reader.group_times.recent(group)) {
+        match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {
             Some(time_ms) if time_ms > 0 => Ok(time_ms),
             _ => self.probe(group, deadline.min(self.probe_deadline())).await,
         }

@@ -27,7 +27,8 @@ use crate::deadline::left;
 use crate::errors::contention_timeout;
 use crate::limits::{
     ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_HELD_AFTER, ROUND_HELD_PAUSE, ROUND_PATIENCE,
-    ROUND_PATIENCE_FACTOR, ROUND_SCREENED_FOR, ROUTE_PAUSE, TXN_START_TIME_AGE_MAX,
+    ROUND_PATIENCE_FACTOR, ROUND_SCREENED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
+    TXN_START_TIME_AGE_MAX,
 };
 use crate::routing::wait_deadline;
 
@@ -165,6 +166,10 @@ impl RoundQueue {
 impl Coordinator {
     /// Commits the requests in this node's queue. Never returns.
     pub async fn run_rounds(self: Arc<Self>) {
+        tokio::join!(self.serve_queue(), self.refresh_times());
+    }
+
+    async fn serve_queue(self: &Arc<Self>) {
         loop {
             // Ready requests join, and the resolver sends the `Finish` of the previous round.
             yield_now().await;
@@ -173,20 +178,23 @@ impl Coordinator {
                 // If all its groups are unavailable, a round cannot even abort. It must not stop the other groups.
                 let wait_max = 2 * left(self.probe_deadline());
                 let _ = timeout(wait_max, task::spawn(self.clone().run_round(round))).await;
-            } else if timeout(TXN_START_TIME_AGE_MAX / 2, self.queue.joined.notified()).await.is_err() {
-                task::spawn(self.clone().refresh_times());
+            } else {
+                self.queue.joined.notified().await;
             }
         }
     }
 
-    /// Reads the times of remote groups, so that the first write after a pause need not.
-    async fn refresh_times(self: Arc<Self>) {
-        let Some(metadata) = self.router.metadata().filter(|_| self.round_node() == self.router.id) else {
-            return;
-        };
-        for &group in metadata.groups.keys() {
-            if self.router.storage.replicas.get(group).is_none() {
-                let _ = self.probe(group, self.probe_deadline()).await;
+    /// Keeps the times of remote groups recent while this node runs the rounds, so that no write has to read one.
+    async fn refresh_times(&self) {
+        loop {
+            sleep(ROUND_TIMES_CHECK_INTERVAL).await;
+            let metadata = self.router.metadata().filter(|_| self.round_node() == self.router.id);
+            let Some(metadata) = metadata else { continue };
+            for &group in metadata.groups.keys() {
+                let recent = self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX / 2);
+                if recent.is_none() && self.router.storage.replicas.get(group).is_none() {
+                    let _ = self.probe(group, self.probe_deadline()).await;
+                }
             }
         }
     }
