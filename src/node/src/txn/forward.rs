@@ -25,9 +25,9 @@ use super::Coordinator;
 use super::delegation::DelegatedProposal;
 use super::shares::{AttemptResult, Failure, GroupShare, Shares, total_bytes};
 use crate::deadline::{deadline_in, left, millis_until};
-use crate::limits::{ROUND_FORWARDS_MAX, ROUND_QUEUE_BYTES_MAX};
+use crate::limits::{ROUND_FORWARDS_MAX, ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE};
 use crate::metadata::META_GROUP;
-use crate::routing::{record_forwarded, unknown};
+use crate::routing::{record_forwarded, unknown, wait_deadline};
 use crate::rpc;
 
 impl Coordinator {
@@ -49,6 +49,10 @@ impl Coordinator {
         failures: u32,
         deadline: Instant,
     ) -> AttemptResult {
+        if failures > 0 {
+            // This node and the other one must first learn of the same failure or recovery.
+            sleep_until(wait_deadline(deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
+        }
         let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
         let charge = (total_bytes(shares) * nodes).min(ROUND_QUEUE_BYTES_MAX);
         let Ok(_charged) = timeout_at(deadline, self.queue_budget.acquire_many(charge as u32)).await else {
