@@ -170,8 +170,10 @@ pub struct Config {
     pub request_timeout: u64,
     /// The time after a write within which a tracking client receives the invalidation or is disconnected, in ms.
     /// The book promises the default, so there is no flag. Tests on a busy machine need more.
+    #[serde(skip)]
     pub tracking_timeout: u64,
     /// Replaces the time limit of scripts and transactions, in ms. It is for tests too, and has no flag.
+    #[serde(skip)]
     pub script_timeout: Option<u64>,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
