@@ -25,7 +25,8 @@ struct Busy {
 
 impl Busy {
     async fn start() -> Self {
-        let rig = TestGroup::three().await;
+        // The leader must outlast the stall, also on a busy machine.
+        let rig = TestGroup::start(3, with_lease(10_000)).await;
         rig.write(&VOTERS, set("before", 1)).await;
         rig.converged(&VOTERS).await;
         let leader = rig.at(rig.leader().await);
