@@ -27,6 +27,12 @@ pub(crate) fn check_contention(run: &mut Run) -> Result<(), Violation> {
     if !run.cluster.plan.checks_commits {
         return Ok(());
     }
+    contend(run, false)?;
+    // Transactions with conditions share no round, so they compete for the locks.
+    contend(run, true)
+}
+
+fn contend(run: &mut Run, has_conditions: bool) -> Result<(), Violation> {
     let names: Vec<String> =
         ListNames::new(&run.cluster.plan).at(0).map(|list| format!("{list}-busy")).collect();
     let (has_read, results) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
@@ -35,7 +41,7 @@ pub(crate) fn check_contention(run: &mut Run) -> Result<(), Violation> {
         let (keys, has_read, results) =
             (names.iter().map(|name| key(name)).collect(), has_read.clone(), results.clone());
         run.cluster.machines[number].spawn(|node| async move {
-            let result = increment_until(&node, keys, &has_read).await;
+            let result = increment_until(&node, keys, has_conditions, &has_read).await;
             results.lock().push(result);
         });
     }
@@ -57,10 +63,16 @@ pub(crate) fn check_contention(run: &mut Run) -> Result<(), Violation> {
         .map_err(|error| Violation::new("starvation", error.to_string()))
 }
 
-async fn increment_until(node: &ClusterNode, keys: Vec<Key>, is_done: &AtomicBool) -> Result<()> {
+async fn increment_until(
+    node: &ClusterNode,
+    keys: Vec<Key>,
+    has_conditions: bool,
+    is_done: &AtomicBool,
+) -> Result<()> {
     let increment =
         |key| Command::Incr(Incr { key, by: 1, init: Some(0), ttl_ms: None, condition: Condition::None });
-    let txn = Txn::new(Vec::new(), keys.into_iter().map(increment).collect());
+    let watched = if has_conditions { vec![(keys[0].clone(), Condition::Present)] } else { Vec::new() };
+    let txn = Txn::new(watched, keys.into_iter().map(increment).collect());
     while !is_done.load(Ordering::Relaxed) {
         node.commit(txn.clone(), None, None, Instant::now() + TIMEOUT).await?;
     }
