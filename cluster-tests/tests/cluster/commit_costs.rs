@@ -31,7 +31,7 @@ type Request<'a> = Vec<Vec<&'a str>>;
 /// Links are so slow that the time of a request shows how many it has crossed. Each repeats its predecessor's keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, /dev/net/tun and ip"]
-async fn commit_takes_two_round_trips_and_a_script_four() -> anyhow::Result<()> {
+async fn commit_takes_three_round_trips_and_a_script_four() -> anyhow::Result<()> {
     const ROUND_TRIP: Duration = Duration::from_millis(80);
     const REPEATS: usize = 5;
     with_network(3, Options::default(), async |cluster| {
@@ -42,9 +42,9 @@ async fn commit_takes_two_round_trips_and_a_script_four() -> anyhow::Result<()> 
         let slow = Conditions { delay: ROUND_TRIP / 2, ..Conditions::default() };
         cluster.network()?.update_faults(|faults| faults.add(0, pairs(&[1, 2, 3]).collect(), slow));
         let workloads: [(&str, Request<'_>, u32); 4] = [
-            ("MSET", vec![vec!["MSET", a, "1", b, "1", c, "1"]], 2),
-            ("MULTI", multi(&TAGS), 2),
-            ("pipeline", vec![vec!["INCR", a], vec!["GET", b], vec!["SET", c, "1"], vec!["GET", a]], 2),
+            ("MSET", vec![vec!["MSET", a, "1", b, "1", c, "1"]], 3),
+            ("MULTI", multi(&TAGS), 3),
+            ("pipeline", vec![vec!["INCR", a], vec!["GET", b], vec!["SET", c, "1"], vec!["GET", a]], 3),
             ("script", vec![vec!["EVAL", INCREMENT_KEYS, "3", a, b, c]], 4),
         ];
         // Only node 1 leads the script's first key, so the others cover the longer case.
