@@ -238,8 +238,8 @@ pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
 pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
-/// How long a local read waits for a refresh when its replica's staleness is still unknown.
-pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
+/// While its replica's staleness is unknown, a local read waits for the request timeout divided by this number.
+pub const FIRST_REFRESH_DIVISOR: u64 = 25;
 /// How often a node without a replica of the meta group checks whether one has been opened.
 pub const META_POLL: Duration = Duration::from_millis(20);
 /// Maximum total size of all stored users, in bytes.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Reader;
 use super::follower_read::ReadIndexClient;
-use crate::limits::{FIRST_REFRESH_MAX, READ_ATTEMPT_MAX, STALE_REFRESH};
+use crate::limits::{FIRST_REFRESH_DIVISOR, READ_ATTEMPT_MAX, STALE_REFRESH};
 use crate::rpc::GroupResponse;
 
 /// A group's state at the time of a read. All states are prefixes of one log, so neither field ever
@@ -83,7 +83,9 @@ impl Reader {
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> GroupResponse {
         if replica.reads().staleness().is_none() {
-            Box::pin(refresh(&self.read_indexes, replica, FIRST_REFRESH_MAX)).await;
+            let within =
+                Duration::from_millis(self.router.storage.own_config.request_timeout / FIRST_REFRESH_DIVISOR);
+            Box::pin(refresh(&self.read_indexes, replica, within)).await;
         }
         let (staleness, undecided_ms) =
             (replica.reads().staleness(), replica.reads().undecided_for_ms(query));
