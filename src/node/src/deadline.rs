@@ -54,7 +54,7 @@ impl Deadline {
         self.extend_to(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
     }
 
-    /// Gives back the time that the request has spent on its own work.
+    /// Adds the time that the request has spent on its own work.
     pub fn exclude(&mut self, work: Duration) {
         self.extend_to(self.at + work);
     }

@@ -30,7 +30,7 @@ fn read_counters(bench: &mut Bench, node: u64, counters: &[String]) -> Result<Ve
 
 pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
-    // A client crashes with its node, after which nobody would know how many increments to expect.
+    // A client crashes with its node, after which the check would not know how many increments to expect.
     let mut others = bench.nodes();
     others.retain(|&node| node != coordinator);
     let counters = bench.key_per_group("counter");
