@@ -62,7 +62,7 @@ struct Request {
     /// Whether the request will keep others off its keys: it is a latch, or a write that prepares a transaction.
     is_exclusive: bool,
     keys: Vec<Key>,
-    /// When its turn came, or until then when it arrived.
+    /// When it was granted. Until then, when it arrived.
     since: Instant,
     changed: Arc<Notify>,
 }
@@ -430,7 +430,7 @@ impl Latches {
     }
 
     /// Returns whether a prepare would wait for a lock, a latch or a queued request that is at least `age` old.
-    pub fn is_held_for(&self, prepare: &Command, age: Duration) -> bool {
+    pub fn is_blocked_for(&self, prepare: &Command, age: Duration) -> bool {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
         let recent_ms = now_ms.saturating_sub(age.as_millis() as u64);

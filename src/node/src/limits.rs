@@ -127,10 +127,10 @@ pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
 pub const ROUND_PATIENCE: Duration = Duration::from_millis(100);
 /// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a request.
 pub const ROUND_PATIENCE_FACTOR: u32 = 4;
-/// The requests for a key wait outside the rounds once one transaction has held it for this long.
-pub const ROUND_HELD_AFTER: Duration = Duration::from_millis(50);
+/// The requests for a key wait outside the rounds once one transaction has locked or latched it for this long.
+pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
 /// The pause before such a request joins the queue again. It is short enough to notice each new holder.
-pub const ROUND_HELD_PAUSE: Duration = Duration::from_millis(20);
+pub const ROUND_BLOCKED_PAUSE: Duration = Duration::from_millis(20);
 /// How long rounds are screened after a request has made one fail or was screened out.
 pub const ROUND_SCREENED_FOR: Duration = Duration::from_secs(1);
 /// How often the node that runs the rounds checks that it knows a recent time of each group.

@@ -166,7 +166,7 @@ impl State {
 /// Unless the search skips such states, it tries every subset of those calls.
 struct Visited {
     /// The number of calls with a reply in each sequence. They precede the others.
-    answered: Vec<usize>,
+    replied: Vec<usize>,
     /// The values of `done`, by the state that they have in common when only calls with a reply are counted.
     states: HashMap<State, Vec<Vec<usize>>>,
     count: usize,
@@ -174,13 +174,13 @@ struct Visited {
 
 impl Visited {
     fn new(sequences: &[Vec<Call>]) -> Self {
-        let answered = |calls: &Vec<Call>| calls.iter().filter(|call| call.reply.is_some()).count();
-        Self { answered: sequences.iter().map(answered).collect(), states: HashMap::new(), count: 0 }
+        let replied = |calls: &Vec<Call>| calls.iter().filter(|call| call.reply.is_some()).count();
+        Self { replied: sequences.iter().map(replied).collect(), states: HashMap::new(), count: 0 }
     }
 
     /// Adds a state, and returns whether it allows anything new.
     fn insert(&mut self, state: &State) -> bool {
-        let done = state.done.iter().zip(&self.answered).map(|(&done, &answered)| done.min(answered));
+        let done = state.done.iter().zip(&self.replied).map(|(&done, &replied)| done.min(replied));
         let common = State { done: done.collect(), store: state.store.clone() };
         let known = self.states.entry(common).or_default();
         if known.iter().any(|known| known.iter().zip(&state.done).all(|(known, done)| known <= done)) {

@@ -143,7 +143,7 @@ impl<'a> Prepares<'a> {
         }
         votes.unsent -= shares.len();
         let mut outage = None;
-        let mut asked = BTreeSet::new();
+        let mut aborting = BTreeSet::new();
         let mut aborts = FuturesUnordered::new();
         while !prepares.is_empty() || !aborts.is_empty() {
             tokio::select! {
@@ -167,7 +167,7 @@ impl<'a> Prepares<'a> {
                 return;
             }
             for &group in votes.prepared.keys() {
-                if asked.insert(group) {
+                if aborting.insert(group) {
                     let resolver = &self.coordinator.resolver;
                     aborts.push(async move { (group, resolver.try_abort(self.id, group, deadline).await) });
                 }

@@ -26,7 +26,7 @@ use crate::WriteOk;
 use crate::deadline::left;
 use crate::errors::contention_timeout;
 use crate::limits::{
-    ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_HELD_AFTER, ROUND_HELD_PAUSE, ROUND_PATIENCE,
+    ROUND_BLOCKED_AFTER, ROUND_BLOCKED_PAUSE, ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_PATIENCE,
     ROUND_PATIENCE_FACTOR, ROUND_SCREENED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
     TXN_START_TIME_AGE_MAX,
 };
@@ -80,7 +80,7 @@ impl Request {
 }
 
 impl RoundQueue {
-    /// Commits a request in one of this node's rounds. While one of its keys is held, it waits outside them.
+    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, it waits outside them.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
         let mut patience = ROUND_PATIENCE;
@@ -111,8 +111,8 @@ impl RoundQueue {
                 return Err(Error::unknown(ErrorKind::Timeout, detail).into());
             };
             match response.result {
-                Err(Failure::Conflict(_)) if left(join_by) > ROUND_HELD_PAUSE => {
-                    sleep(ROUND_HELD_PAUSE).await
+                Err(Failure::Conflict(_)) if left(join_by) > ROUND_BLOCKED_PAUSE => {
+                    sleep(ROUND_BLOCKED_PAUSE).await
                 }
                 Err(Failure::Conflict(_)) => return Err(contention_timeout().into()),
                 result => return result,
@@ -285,12 +285,12 @@ impl Coordinator {
             }
         }
         // The query may overtake the `Finish` of the previous round. If the locks of a slow round counted as
-        // held, every screening would find some, and so prolong the screening forever.
-        let held_after = ROUND_HELD_AFTER + self.queue.state.lock().round_duration;
+        // lasting, every screening would find some, and so prolong the screening forever.
+        let blocked_after = ROUND_BLOCKED_AFTER + self.queue.state.lock().round_duration;
         let mut queries = Vec::new();
         for (&group, indexes) in &by_group {
             let shares = indexes.iter().map(|&index| &round[index].shares[&group]).collect();
-            queries.push(self.screen(group, shares, held_after));
+            queries.push(self.screen(group, shares, blocked_after));
         }
         let mut failures = vec![None; round.len()];
         for (found, indexes) in join_all(queries).await.into_iter().zip(by_group.values()) {

@@ -20,12 +20,12 @@ use crate::writes::admission::check_namespace_quotas;
 
 impl Coordinator {
     /// Returns for each share why its group would not prepare it on its own now, if there is a reason.
-    /// A held key is a reason once its holder is older than `held_after`.
+    /// A locked or latched key is a reason once its holder is older than `blocked_after`.
     pub(super) async fn screen(
         &self,
         group: GroupId,
         shares: Vec<&GroupShare>,
-        held_after: Duration,
+        blocked_after: Duration,
     ) -> Vec<Option<Failure>> {
         let mut prepares = Vec::with_capacity(shares.len());
         for share in shares {
@@ -35,10 +35,10 @@ impl Coordinator {
         let deadline = self.probe_deadline();
         let attempt = |node| async move {
             if node == self.router.id {
-                return attempt_of(self.screen_local(group, prepares, held_after));
+                return attempt_of(self.screen_local(group, prepares, blocked_after));
             }
             let body = wire::encode(|out| {
-                put_value(out, &(group, prepares.len(), held_after));
+                put_value(out, &(group, prepares.len(), blocked_after));
                 put_bytes(out, &encode_commands(prepares.iter()));
             });
             let response = self.router.call_unless_failed(node, rpc::SCREEN, body, left(deadline)).await;
@@ -53,9 +53,9 @@ impl Coordinator {
     }
 
     pub(crate) fn serve_screen(&self, body: Bytes) -> Result<Bytes, DecodeError> {
-        let ((group, count, held_after), encoded) =
+        let ((group, count, blocked_after), encoded) =
             wire::decode(body, |input| Ok((input.value()?, input.bytes()?)))?;
-        let found = self.screen_local(group, &decode_commands(encoded, count)?, held_after);
+        let found = self.screen_local(group, &decode_commands(encoded, count)?, blocked_after);
         Ok(wire::encode(|out| put_value(out, &found)))
     }
 
@@ -63,17 +63,17 @@ impl Coordinator {
         &self,
         group: GroupId,
         prepares: &[Command],
-        held_after: Duration,
+        blocked_after: Duration,
     ) -> Forwarded<Vec<Option<Failure>>> {
         let replica = self.router.storage.replicas.get(group).ok_or(Declined::NotLeader(None))?;
-        prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica, held_after)).collect()
+        prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica, blocked_after)).collect()
     }
 
     fn obstacle_to(
         &self,
         prepare: &Command,
         replica: &Group,
-        held_after: Duration,
+        blocked_after: Duration,
     ) -> Forwarded<Option<Failure>> {
         let batch = Batch::new(&[prepare]);
         let admitted = self.writer.admission.admit_write(replica, &batch);
@@ -81,7 +81,7 @@ impl Coordinator {
             Err(Declined::Error(error)) => return Ok(Some(Failure::Error(error))),
             other => other?,
         }
-        if replica.latches().is_held_for(prepare, self.router.with_round_trips(held_after)) {
+        if replica.latches().is_blocked_for(prepare, self.router.with_round_trips(blocked_after)) {
             return Ok(Some(Failure::Conflict(replica.id())));
         }
         let map = replica.map().read();

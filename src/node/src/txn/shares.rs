@@ -22,7 +22,7 @@ pub(super) type AttemptResult = Result<BTreeMap<GroupId, Replies>, Failure>;
 /// Why an attempt has not committed. Nothing was changed, unless it is an error with an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Failure {
-    /// A key was held by another transaction, or a resolver has aborted this one.
+    /// A key was locked or latched by another transaction, or a resolver has aborted this one.
     Conflict(GroupId),
     /// A group did not own a slot.
     Moving(GroupId),

@@ -126,7 +126,7 @@ pub(super) fn full_namespace(bench: &mut Bench) -> Result {
     screen_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
 }
 
-/// Regression test: screening took the locks of a slow previous round for held keys, and so never ended.
+/// Regression test: screening took the locks of a slow previous round for lasting ones, and so never ended.
 fn screen_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     for node in bench.nodes() {
         bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);
@@ -166,10 +166,10 @@ pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
         ("CACHE.INVALIDATE", vec!["CACHE.INVALIDATE PREFIX hot".to_owned()]),
     ];
     for (what, commands) in kinds {
-        take_turns(bench, what, &commands)?;
+        run_between_rounds(bench, what, &commands)?;
     }
     // The rounds rightly abort a transaction that watches their keys, but not one that only writes them.
-    let watching = take_turns(bench, "WATCH of an idle key", &watch("idle"))?;
+    let watching = run_between_rounds(bench, "WATCH of an idle key", &watch("idle"))?;
     let aborted = watching.iter().filter(|request| request.replies.last() == Some(&Value::Null)).count();
     bench.require(aborted == 0, format!("WATCH of an idle key: {aborted} aborts"));
     back_up_and_migrate(bench, &hot[0])?;
@@ -177,7 +177,7 @@ pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
 }
 
 /// Sends a request to one node after another. Concurrent ones could use each other's gaps between the rounds.
-fn take_turns(bench: &mut Bench, what: &str, commands: &[String]) -> Result<Vec<Completed>> {
+fn run_between_rounds(bench: &mut Bench, what: &str, commands: &[String]) -> Result<Vec<Completed>> {
     let before = Prepares::of(&bench.run.cluster);
     let mut requests = Vec::new();
     for node in bench.nodes() {

@@ -90,7 +90,7 @@ fn series_of_scripts(bench: &mut Bench) -> Result {
                 tokio::select! {
                     biased;
                     _ = &mut stopped => return Ok(()),
-                    held = hold_hot_key(&server, SERIES_SCRIPT) => held?,
+                    latched = hold_hot_key(&server, SERIES_SCRIPT) => latched?,
                 }
             }
         });
