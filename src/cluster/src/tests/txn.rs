@@ -8,9 +8,10 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::Read;
 use quorate_state::command::{
-    Abort, Branch, Command, Condition, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
+    Abort, AcquireSlots, Branch, Command, Condition, CopySlots, Finish, Get, Incr, Prepare, Rejection,
+    ReleaseSlots, Rename, Reply, Txn, TxnId,
 };
-use quorate_state::map::ValuePart;
+use quorate_state::map::{SlotSet, ValuePart};
 
 use super::fakes::{SingleNode, key, within};
 use super::harness;
@@ -313,4 +314,39 @@ async fn transaction_in_a_backup_can_no_longer_be_aborted() {
         let response = requests.writer.write_group(group, abort, within(LONG)).await.unwrap();
         assert_eq!(response.replies, [Reply::Done]);
     }
+}
+
+/// The migration is interrupted after its commit, and the source resolves it before the destination reports that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
+    let single = SingleNode::start().await;
+    let requests = &single.control().requests;
+    let apply = async |group, command: Command| {
+        let response =
+            requests.writer.write_group(group, Batch::new(&[command]), within(LONG)).await.unwrap();
+        assert!(!matches!(response.replies[0], Reply::Rejected(_)), "{response:?}");
+    };
+    let keys = one_of_each_group(&single.node);
+    // The groups must have their slots first.
+    values(&single.node, &keys).await;
+    let mut slots = SlotSet::none();
+    slots.insert(keys[0].slot());
+    let id = TxnId(1);
+    let _active = requests.resolver.active.begin(id);
+    apply(2, Command::CopySlots(CopySlots { id, start: Some(slots.clone()), keys: Vec::new() })).await;
+    apply(1, Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots: slots.clone() })).await;
+    let acquire = AcquireSlots {
+        id,
+        start_ms: u64::MAX,
+        from: 1,
+        slots,
+        version: 0,
+        removed: Vec::new(),
+        keys: Vec::new(),
+    };
+    apply(2, Command::AcquireSlots(acquire)).await;
+    let commits = requests.resolver.fetch_decision(id, &[2]).await.unwrap();
+    apply(1, Command::Finish(Finish { id, commits })).await;
+    let source = single.node.storage().replica(1).unwrap();
+    assert!(!source.map().read().owned().1.contains(keys[0].slot()));
 }
