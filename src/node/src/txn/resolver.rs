@@ -196,6 +196,9 @@ impl Resolver {
 
     /// Resolves a transaction that is prepared in `group`, unless its coordinator is still working on it.
     async fn resolve(self: Arc<Self>, group: GroupId, id: TxnId, participants: Vec<GroupId>) {
+        mutant!(ReclaimMigratedSlots => if self.gives_slots(id) {
+            self.deliver_decisions(vec![decision(group, id, false, Vec::new())]).await;
+        });
         if !self.active.has_coordinator(id, &self.router).await
             && let Some(commits) = self.fetch_decision(id, &participants).await
         {
