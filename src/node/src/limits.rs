@@ -93,7 +93,7 @@ pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
 pub const TXN_UNORDERED_WAIT: Duration = Duration::from_millis(5);
 /// If the refusal of such a prepare arrives late, it waits again for this multiple of the delay.
 pub const TXN_WAIT_PER_DELAY: u32 = 3;
-/// The limit of that second wait.
+/// The limit of each of those two waits.
 pub const TXN_UNORDERED_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How long a prepare looks for its group's leader before its transaction unlocks the keys of the other groups.
 pub const TXN_LEADER_SEARCH_MAX: Duration = Duration::from_millis(50);

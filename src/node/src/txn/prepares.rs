@@ -243,7 +243,8 @@ impl<'a> Prepares<'a> {
             remaining
         } else if conflicts == 0 {
             let wait = if round_patience.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
-            remaining.min(self.coordinator.router.with_round_trips(wait))
+            // This wait may be a deadlock, and pauses of a peer inflate the estimate of the round trip.
+            remaining.min(self.coordinator.router.with_round_trips(wait)).min(TXN_UNORDERED_WAIT_MAX)
         } else {
             // Ordered prepares cannot deadlock with each other, but with a script that holds latches and reads another key.
             round_patience.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
