@@ -80,9 +80,12 @@ impl MetaGroup {
         to.insert(node);
     }
 
-    /// The cluster needs its metadata, so this group must tolerate as many failures as the data groups.
+    /// Every key depends on the metadata, so this group must outlast the data groups. As CockroachDB's system ranges
+    /// do, it has five voters once there are five nodes.
     fn voters_target(&self) -> usize {
-        self.manual_voters.unwrap_or(self.replication_factor.clamp(META_VOTERS_TARGET, META_VOTERS_MAX))
+        let hosts = self.nodes.values().filter(|node| !node.trust.is_lost()).count();
+        let least = if hosts >= META_VOTERS_MAX { META_VOTERS_MAX } else { META_VOTERS_TARGET };
+        self.manual_voters.unwrap_or(self.replication_factor.clamp(least, META_VOTERS_MAX))
     }
 
     fn trust(&self, node: NodeId) -> NodeTrust {
@@ -169,16 +172,16 @@ mod tests {
         assert_eq!(settle(group("abcab", 4)), [1, 2, 3, 4, 5], "a fifth voter is added");
         assert_eq!(settle(group("aabbc", 5)), [1, 2, 3, 4, 5]);
         assert_eq!(settle(group("aaab", 3)), [1, 2, 3]);
-        assert_eq!(settle(group("aaaaa", 4)), [1, 2, 3, 4]);
+        assert_eq!(settle(group("aaaa", 4)), [1, 2, 3, 4]);
     }
 
     #[test]
     fn lost_voter_is_replaced_but_suspect_voter_is_not() {
-        let mut meta = group("abcac", 3);
+        let mut meta = group("abcabac", 5);
         meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Suspect;
         assert_eq!(meta.next_change(), None);
         meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
-        assert_eq!(settle(meta), [1, 2, 5]);
+        assert_eq!(settle(meta), [1, 2, 4, 5, 7]);
     }
 
     #[test]
@@ -190,10 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn voters_follow_the_replication_factor_within_the_limits() {
+    fn five_nodes_have_five_voters_and_fewer_follow_the_replication_factor() {
         for (zones, replication_factor, voters) in [
-            ("aaaaa", 1, 3),
-            ("aaaaa", 4, 4),
+            ("aaaa", 1, 3),
+            ("aaaa", 4, 4),
+            ("aaaaa", 1, 5),
+            ("aaaaa", 3, 5),
+            ("aaaaaaa", 3, 5),
             ("aaaaa", 5, 5),
             ("aaaa", 5, 4),
             ("aaaaaaa", 7, META_VOTERS_MAX),
@@ -230,12 +236,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn with_three_zones_a_majority_survives_each(zones in "[a-d]{3,8}", voters in 1..=5_u64) {
+        fn majority_survives_each_zone_if_any_choice_of_voters_does(zones in "[a-d]{3,8}", voters in 1..=5_u64) {
             let meta = group(&zones, voters);
             let voters = settle(meta.clone());
             let survives = voters.iter().all(|&node| 2 * meta.voters_in_zone(node, &voters) < voters.len());
             prop_assert!(voters.len() >= META_VOTERS_TARGET && voters.contains(&meta.leader));
-            prop_assert_eq!(survives, zones.chars().collect::<BTreeSet<_>>().len() >= ZONES_MIN);
+            let target = meta.voters_target();
+            let usable: usize = ('a'..='d').map(|zone| zones.matches(zone).count().min(target / 2)).sum();
+            prop_assert_eq!(survives, usable >= target);
         }
     }
 }
