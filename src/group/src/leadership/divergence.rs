@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use raft_store::types::{LeaderId, LogId, TypeConfig};
 use serde::{Deserialize, Serialize};
 
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, own_leadership};
 use crate::wire::Offer;
 
 /// The committed entries of a replica that its group has lost.
@@ -98,7 +98,7 @@ impl Leadership {
         if check.has_diverged() || (follows && *check.checked.lock() >= Some(vote.leader_id)) {
             return check.has_diverged();
         }
-        if self.current().is_ok() {
+        if self.with_metrics(own_leadership).is_ok() {
             // If this replica leads, it steps down first, so that it commits nothing after the check.
             let only_vote =
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };

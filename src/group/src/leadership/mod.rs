@@ -49,6 +49,8 @@ pub(crate) struct Leadership {
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) divergence: Arc<DivergenceCheck>,
     pub(crate) transport: Transport,
+    /// The highest term in which a leader has sent this replica an append.
+    newest_term: Arc<AtomicU64>,
     /// openraft's metrics. The receiver is cached to avoid creating one for each access.
     raft_state: WatchReceiverOf<TypeConfig, GroupMetrics>,
 }
@@ -62,7 +64,7 @@ impl Leadership {
         transport: Transport,
     ) -> Self {
         let raft_state = raft.metrics();
-        Self { raft, applied, progress, map, recovery, divergence: Arc::default(), transport, raft_state }
+        Self { raft, applied, progress, map, recovery, divergence: Arc::default(), transport, newest_term: Arc::default(), raft_state }
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -88,7 +90,17 @@ impl Leadership {
     /// deposed yet. Unlike `Raft::as_leader`, this does not copy the handle, since every request calls it. It
     /// also does not rely on the vote alone (see [`led_by`]).
     pub(crate) fn current(&self) -> Result<LeaderId, NotLeader> {
-        self.with_metrics(own_leadership)
+        self.with_metrics(|metrics| if self.is_outdated(metrics) { Err(NotLeader(None)) } else { own_leadership(metrics) })
+    }
+
+    pub(crate) fn record_leader(&self, leader: LeaderId) {
+        self.newest_term.fetch_max(leader.term, Ordering::Relaxed);
+    }
+
+    /// Returns whether the group has a newer leader than openraft reports. openraft stores a vote before it does
+    /// anything else, so it keeps reporting the old one for as long as the disk does not respond.
+    pub(crate) fn is_outdated(&self, metrics: &GroupMetrics) -> bool {
+        self.newest_term.load(Ordering::Relaxed) > metrics.vote.leader_id.term
     }
 
     /// Returns this node's leader id, and the time since it sent the newest append that a quorum has

@@ -108,10 +108,10 @@ impl Reads {
         is_applied
     }
 
-    /// Returns whether reads should not wait for this replica, because it is installing a snapshot, or has still not
-    /// applied the index for which an earlier read waited in vain.
+    /// Returns whether reads should not wait for this replica, because it is installing a snapshot, has not stored
+    /// its vote for a new leader, or has still not applied the index for which an earlier read waited in vain.
     pub fn is_lagging(&self) -> bool {
         let missed = self.missed_read_index.load(Ordering::Relaxed);
-        self.leadership.progress.index().is_none_or(|applied| applied < missed)
+        self.leadership.progress.index().is_none_or(|applied| applied < missed) || self.leadership.with_metrics(|metrics| self.leadership.is_outdated(metrics))
     }
 }

@@ -26,7 +26,7 @@ use crate::leadership::Leadership;
 use crate::lease::VoteHoldOff;
 use crate::limits::APPENDS_QUEUED_MAX;
 use crate::wire::AppendHeader;
-use crate::{Raft, election, metrics_of, wire};
+use crate::{election, metrics_of, wire};
 
 /// An append that waits to enter Raft.
 #[derive(Debug)]
@@ -38,9 +38,8 @@ struct QueuedAppend {
 }
 
 /// Handles the Raft messages of one group.
-#[derive(Debug)]
 pub(crate) struct Inbound {
-    raft: Raft,
+    leadership: Leadership,
     vote_hold_off: VoteHoldOff,
     pub(crate) election: Election,
     appends: mpsc::Sender<QueuedAppend>,
@@ -56,10 +55,9 @@ impl Inbound {
         pre_votes: PreVoteFilter,
     ) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
-        let raft = leadership.raft.clone();
-        task::spawn(apply_appends(leadership, queue));
+        task::spawn(apply_appends(leadership.clone(), queue));
         let last_append = pre_votes.last_append.clone();
-        Self { raft, vote_hold_off, election, appends, last_append, pre_votes }
+        Self { leadership, vote_hold_off, election, appends, last_append, pre_votes }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -100,6 +98,7 @@ impl Inbound {
     /// Records an append, unless it is a late one from a deposed leader.
     fn record_append(&self, request: &AppendEntriesRequest<TypeConfig>, header: AppendHeader) {
         let leader = request.vote.leader_id;
+        self.leadership.record_leader(leader);
         let mut last_append = self.last_append.lock();
         if last_append.is_some_and(|last_append| last_append.leader > leader) {
             return;
@@ -128,12 +127,17 @@ impl Inbound {
         self.last_append_of(leader).map(|last_append| (last_append.leader, last_append.committed))
     }
 
+    /// Returns the newest leader that has sent an append.
+    pub(crate) fn newest_leader(&self) -> Option<NodeId> {
+        self.last_append.lock().map(|last_append| last_append.leader.node_id)
+    }
+
     fn last_append_of(&self, leader: NodeId) -> Option<LastAppend> {
         self.last_append.lock().filter(|last_append| last_append.leader.node_id == leader)
     }
 
     fn vote(&self, mut request: VoteRequest<TypeConfig>, responder: Responder, pre: bool) {
-        let raft = self.raft.clone();
+        let raft = self.leadership.raft.clone();
         let is_transfer = request.leadership_transfer_from.is_some();
         if (self.vote_hold_off.is_active() && !is_transfer)
             || !self.election.may_vote_for(request.last_log_id)
@@ -166,7 +170,7 @@ impl Inbound {
         if !self.election.is_log_complete() {
             return;
         }
-        let raft = self.raft.clone();
+        let raft = self.leadership.raft.clone();
         task::spawn(async move {
             match raft.handle_transfer_leader(request).await {
                 Ok(_) => responder.send(Bytes::new()),
