@@ -262,6 +262,7 @@ mod tests {
             summary,
             seen_by: 1,
             joint: Vec::new(),
+            locks_wait_for: Vec::new(),
             log_first: Some(10),
             log_last: Some(99),
             committed: Some(98),

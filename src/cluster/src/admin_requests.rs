@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_common::health::FailureTolerance;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Event;
 use quorate_common::config::online::Capacity;
@@ -170,6 +171,7 @@ pub(crate) struct LedGroup {
     pub(crate) voters: BTreeSet<NodeId>,
     /// Whether the leader has lost contact with a majority, and therefore cannot commit.
     pub(crate) lacks_quorum: bool,
+    pub(crate) failure_tolerance: FailureTolerance,
 }
 
 /// Returns a group's leader from the nodes' reports. If several claim it, the highest term wins.

@@ -27,7 +27,6 @@ use crate::health::key_stats::KeyReports;
 use crate::health::metrics_history::MetricsHistory;
 use crate::health::resource_monitor::NodeMonitor;
 use crate::health::status::Status;
-use crate::leader_discovery::LeaderDiscovery;
 use crate::limits::SLOW_LOG_SHARED_MAX;
 use crate::load_stats::GroupLoads;
 use crate::membership::address_discovery::AddressDiscovery;
@@ -59,7 +58,6 @@ pub(crate) struct ControlPlane {
     pub(crate) migration: Arc<Migration>,
     pub(crate) rebalancer: Arc<Rebalancer>,
     pub(crate) reconciler: Arc<Reconciler>,
-    pub(crate) leaders: Arc<LeaderDiscovery>,
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) history: Arc<MetricsHistory>,
     pub(crate) key_reports: KeyReports,
@@ -114,13 +112,6 @@ impl ControlPlane {
                 rebalancer: rebalancer.clone(),
                 reconcile_soon: reconcile_soon.clone(),
             });
-            let leaders = Arc::new(LeaderDiscovery {
-                storage: storage.clone(),
-                requests: requests.clone(),
-                metadata: metadata.clone(),
-                admin: admin.clone(),
-                loads: loads.clone(),
-            });
             let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
             let history = Arc::new(MetricsHistory::new(&node, admin.clone(), loads.clone()));
             let key_reports =
@@ -132,7 +123,7 @@ impl ControlPlane {
                 metadata: metadata.clone(),
                 admin: admin.clone(),
             });
-            let availability = Arc::new(Availability::new(storage.clone(), requests.clone(), admin.clone()));
+            let availability = Arc::new(Availability::new(&node, admin.clone(), loads.clone()));
             let status = Arc::new(Status {
                 availability: availability.clone(),
                 storage: storage.clone(),
@@ -141,6 +132,7 @@ impl ControlPlane {
                 admin: admin.clone(),
                 me: me.clone(),
                 security: node.security().clone(),
+                has_served: AtomicBool::new(false),
                 is_new: AtomicBool::new(storage.cluster_id().is_none()),
             });
             let sentinel = Arc::new(Sentinel::new(&node, admin.clone(), status.clone()));
@@ -167,7 +159,6 @@ impl ControlPlane {
                 migration,
                 rebalancer,
                 reconciler,
-                leaders,
                 monitor,
                 history,
                 key_reports,
@@ -190,7 +181,7 @@ impl ControlPlane {
             AdminRequest::Settings => json_response(&self.settings.own_views()),
             AdminRequest::Events => json_response(&self.events.own()),
             AdminRequest::AddEvents { events } => {
-                self.events.add(events);
+                self.events.record(events);
                 json_response(&())
             }
             AdminRequest::Digests { group, id } => json_response(&self.storage.replica(group)?.digests(id)),
@@ -219,7 +210,7 @@ impl ControlPlane {
             AdminRequest::BigKeys { group, from, limit, bytes_min } => {
                 json_response(&self.key_reports.big_keys_step(group, from, limit, bytes_min)?)
             }
-            AdminRequest::Led => json_response(&self.leaders.led_groups()),
+            AdminRequest::Led => json_response(&self.availability.led_groups()),
             AdminRequest::Group { group, digest } => {
                 json_response(&self.storage.replica(group)?.status().view(digest))
             }

@@ -15,7 +15,6 @@ mod cluster_node;
 mod control_plane;
 mod followers;
 mod health;
-mod leader_discovery;
 pub mod limits;
 mod load_stats;
 mod membership;

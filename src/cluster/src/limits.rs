@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_common::config::Config;
 use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
 
-/// How often a node queries its peers for the groups that they lead, while clients use that for routing.
+/// How often a node polls the others for the groups that they lead, and how long it waits for their responses.
 pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
@@ -166,8 +166,14 @@ pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 /// How long the removal of a node waits until the leader of the meta group has removed it from that group.
 pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a node checks whether it can serve any data group.
+/// Replaces [`LEADERS_INTERVAL`] while a group is unavailable.
 pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The shortest time between two of those polls, however often the metadata and the peers change.
+pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// How often one node judges the health of the cluster, to report its changes as events.
+pub const VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long no route to a peer must have worked before the link counts as broken, and not as yet to be probed.
 pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ use crate::limits::{
 /// The Sentinel master and the other Sentinels, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentinelView {
-    /// The recorded master. It counts as down if this node has no majority, because a majority elsewhere may have
+    /// The master. It counts as down if this node has no majority in any group, because a majority elsewhere may have
     /// replaced it.
     pub master: SentinelNode,
     /// The number of times that the master has changed.
@@ -99,15 +99,17 @@ impl Sentinel {
             let address = metadata.resp_address(id)?.to_owned();
             Some(SentinelNode { id, address, is_down: self.is_down(id) })
         };
-        let mut master = describe(metadata.sentinel_master?)?;
-        master.is_down |= !self.has_majority();
+        let interim = self.interim_master(&metadata);
+        let is_isolated = interim.is_none() && !self.has_majority();
+        let mut master = describe(interim.or(metadata.sentinel_master)?)?;
+        master.is_down |= is_isolated;
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
         let voters = self.storage.replicas.get(META_GROUP)?.status().voters();
         let eligible = metadata.nodes.keys().copied().filter(|&node| metadata.may_be_sentinel_master(node));
         let mut replicas: Vec<SentinelNode> =
             eligible.filter(|&node| node != master.id).filter_map(describe).collect();
         // Without a majority, this node knows nothing about the others, and it cannot serve linearizable reads itself.
-        if !self.has_majority() {
+        if is_isolated {
             for replica in &mut replicas {
                 replica.is_down = true;
             }
@@ -123,6 +125,17 @@ impl Sentinel {
             quorum: voters.len() / 2 + 1,
             others: others.filter_map(describe).collect(),
         })
+    }
+
+    /// Returns the node that clients should use while the meta group has no quorum and a data group has one. Nothing
+    /// can be recorded then, so all nodes apply the same rule.
+    fn interim_master(&self, metadata: &ClusterMetadata) -> Option<NodeId> {
+        let is_lost = !self.reaches_most_voters() || self.requests.router.is_down(META_GROUP);
+        if !is_lost || !self.status.availability.serves_any_group() {
+            return None;
+        }
+        let mut nodes = metadata.sentinel_master.into_iter().chain(metadata.nodes.keys().copied());
+        nodes.find(|&node| !self.is_down(node) && metadata.resp_address(node).is_some())
     }
 
     /// Like [`Self::view`], but first waits briefly if the master may be about to change. A client that has just
@@ -182,7 +195,7 @@ impl Sentinel {
             let leader = meta.as_ref().and_then(|meta| meta.status().last_leader());
             let is_master = self.is_master();
             self.check_links_of_master();
-            // Without a majority no node is ready, so that time does not count against the master.
+            // Without a majority no successor can be recorded, so that time does not count against the master.
             if !is_master || !self.has_majority() || self.status.serving().ready {
                 ready_at = Instant::now();
             }
@@ -260,8 +273,7 @@ impl Sentinel {
         updated.await
     }
 
-    /// Returns the best successor. An unready node qualifies only if the master is unusable: one group without a
-    /// majority can make every node unready, although the other groups still serve.
+    /// Returns the best successor. An unready node qualifies only if the master is unusable.
     async fn choose_successor(&self, metadata: &ClusterMetadata) -> Option<NodeId> {
         let master = metadata.sentinel_master;
         let is_usable =
@@ -331,10 +343,15 @@ impl Sentinel {
     /// Returns whether this node would learn of a change of the master. Counting the voters detects a partition as
     /// soon as the other side does, which is earlier than the replica forgets its leader.
     fn has_majority(&self) -> bool {
+        let meta = self.storage.replicas.get(META_GROUP);
+        self.reaches_most_voters() && meta.is_some_and(|meta| meta.status().leader().is_some())
+    }
+
+    fn reaches_most_voters(&self) -> bool {
         let Some(meta) = self.storage.replicas.get(META_GROUP) else { return false };
         let voters = meta.status().voters();
         let up = voters.iter().filter(|&&node| !self.is_down(node)).count();
-        2 * up > voters.len() && meta.status().leader().is_some()
+        2 * up > voters.len()
     }
 
     /// Returns whether nothing suggests that the master is being replaced. A broken connection is the earliest sign.
@@ -344,6 +361,6 @@ impl Sentinel {
                 && !self.requests.router.is_unresponsive(master.id));
         let is_current =
             self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.status().caught_up_within(0));
-        !master.is_down && is_connected && is_current
+        !master.is_down && is_connected && (is_current || !self.has_majority())
     }
 }

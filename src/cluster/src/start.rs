@@ -145,7 +145,6 @@ impl ControlPlane {
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
         self.spawn("peer discovery", self.addresses.clone().run());
-        self.spawn("leader discovery", self.leaders.clone().run());
         let (groups, transport) = (storage.clone(), storage.transport.clone());
         self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
         self.spawn("availability", self.availability.clone().run());
@@ -153,6 +152,8 @@ impl ControlPlane {
         self.spawn("node monitor", self.monitor.clone().watch_local());
         self.spawn("metrics history", self.history.clone().run());
         self.spawn("events", self.events.clone().run());
+        self.spawn("health events", self.events.clone().report_verdicts(self.status.clone()));
+        self.spawn("first readiness", self.status.clone().await_serving());
         self.spawn("consistency checks", self.consistency.clone().run());
         self.spawn("memory limits", self.quotas.clone().enforce());
         self.spawn("tag invalidation", self.quotas.clone().remove_invalidated());

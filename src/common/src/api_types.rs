@@ -159,7 +159,7 @@ pub struct Event {
     pub at_ms: u64,
     /// The node that observed it.
     pub node: NodeId,
-    /// `election`, `node`, `membership`, `operation`, `repair` or `settings`.
+    /// `election`, `node`, `membership`, `health`, `operation`, `repair` or `settings`.
     pub kind: String,
     /// A sentence that describes it.
     pub text: String,
@@ -510,6 +510,9 @@ pub struct GroupView {
     /// The two sets of voters, while the group is in a joint configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joint: Vec<Vec<NodeId>>,
+    /// The other groups whose decision a transaction or a slot migration has awaited here for more than two seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks_wait_for: Vec<GroupId>,
     /// First log index still in the log.
     pub log_first: Option<u64>,
     /// Last log index.

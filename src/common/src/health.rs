@@ -4,7 +4,7 @@
 //! further behind does not keep its group writable when another one fails (`docs/decisions/health.md`).
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display, Formatter};
 
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
@@ -37,6 +37,51 @@ impl HealthState {
     }
 }
 
+/// How many further failures leave a quorum, whichever nodes or zones they affect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FailureTolerance {
+    /// The number of nodes that may fail at the same time.
+    pub nodes: usize,
+    /// The number of zones that may fail at the same time. Nodes without a zone count as one zone.
+    pub zones: usize,
+}
+
+impl FailureTolerance {
+    /// Returns the tolerance of something that needs all these parts.
+    pub fn of_all(parts: impl IntoIterator<Item = Self>) -> Self {
+        let least = |one: Self, other: Self| Self { nodes: one.nodes.min(other.nodes), zones: one.zones.min(other.zones) };
+        parts.into_iter().reduce(least).unwrap_or_default()
+    }
+
+    /// Returns the tolerance of a set of voters, given the zone of each one that is caught up.
+    fn of_voters<'a>(voters: usize, caught_up_zones: impl Iterator<Item = &'a str>) -> Self {
+        let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
+        for zone in caught_up_zones {
+            *by_zone.entry(zone).or_default() += 1;
+        }
+        let mut sizes: Vec<usize> = by_zone.into_values().collect();
+        sizes.sort_unstable();
+        let nodes = sizes.iter().sum::<usize>().saturating_sub(voters / 2 + 1);
+        let mut failed = 0;
+        let mut zones = 0;
+        // In the worst case, the largest zones fail.
+        for size in sizes.into_iter().rev() {
+            failed += size;
+            zones += usize::from(failed <= nodes);
+        }
+        Self { nodes, zones }
+    }
+}
+
+impl Display for FailureTolerance {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let plural = |count| if count == 1 { "" } else { "s" };
+        let Self { nodes, zones } = *self;
+        write!(f, "{nodes} node failure{}, {zones} zone failure{}", plural(nodes), plural(zones))
+    }
+}
+
 /// The health of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -49,11 +94,13 @@ pub struct GroupHealth {
     pub caught_up: Vec<NodeId>,
     /// The voters without which the others that are caught up are no quorum.
     pub essential: Vec<NodeId>,
+    /// The failures that the group tolerates now.
+    pub failure_tolerance: FailureTolerance,
 }
 
 impl GroupHealth {
     /// Judges a group by its leader's view. It should have at least `replication_factor` voters.
-    pub fn of(view: &GroupView, replication_factor: usize) -> Self {
+    pub fn of<'a>(view: &GroupView, replication_factor: usize, zone_of: impl Fn(NodeId) -> &'a str) -> Self {
         let voters = &view.summary.voters;
         let is_caught_up =
             |node: &NodeId| view.replicas.iter().any(|replica| replica.node == *node && replica.caught_up);
@@ -71,7 +118,7 @@ impl GroupHealth {
                 .summary
                 .leader
                 .map_or("no leader".to_owned(), |_| format!("{count}, which is no quorum"));
-            return Self { state: HealthState::Unavailable, reason, essential: voters.clone(), caught_up };
+            return Self { state: HealthState::Unavailable, reason, essential: voters.clone(), caught_up, ..Self::default() };
         }
         let essential: Vec<NodeId> =
             caught_up.iter().copied().filter(|&node| !has_quorum_without(Some(node))).collect();
@@ -91,7 +138,11 @@ impl GroupHealth {
             }
         }
         let state = if reasons.is_empty() { HealthState::Available } else { HealthState::Degraded };
-        Self { state, reason: reasons.join("; "), caught_up, essential }
+        let failure_tolerance = FailureTolerance::of_all(sets.iter().map(|set| {
+            let working = set.iter().copied().filter(is_caught_up);
+            FailureTolerance::of_voters(set.len(), working.map(&zone_of))
+        }));
+        Self { state, reason: reasons.join("; "), caught_up, essential, failure_tolerance }
     }
 }
 
@@ -109,15 +160,21 @@ pub struct HealthView {
     pub groups_ok: u32,
     /// Slots whose group is not unavailable.
     pub slots_served: u32,
+    /// The failures that the meta group and every group with slots tolerate now.
+    pub failure_tolerance: FailureTolerance,
 }
 
 impl HealthView {
     /// Judges a cluster by its nodes and by the health of its groups. The health that it has now is ignored.
     pub fn of(cluster: &ClusterView) -> Self {
         let mut slots_served = 0;
+        let mut tolerances = Vec::new();
         let mut by_reason: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
         for group in &cluster.groups {
             let Some(health) = &group.health else { continue };
+            if group.id == 0 || group.slots > 0 {
+                tolerances.push(health.failure_tolerance);
+            }
             if group.id != 0 && health.state != HealthState::Unavailable {
                 slots_served += group.slots;
             }
@@ -145,6 +202,7 @@ impl HealthView {
             nodes_up: cluster.nodes.iter().filter(|node| node.is_up()).count() as u32,
             groups_ok: cluster.groups.iter().filter(|group| group.leader.is_some()).count() as u32,
             slots_served,
+            failure_tolerance: FailureTolerance::of_all(tolerances),
         }
     }
 }
@@ -196,4 +254,27 @@ impl ClusterView {
 pub fn named(noun: &str, ids: &[impl Display]) -> String {
     let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tolerance_assumes_that_the_largest_zones_fail() {
+        for (voters, caught_up, nodes, zones) in [
+            (1, "a", 0, 0),
+            (3, "a b c", 1, 1),
+            (3, "a a b", 1, 0),
+            (3, "a b", 0, 0),
+            (4, "a a b c", 1, 0),
+            (5, "a a b b c", 2, 1),
+            (5, "a a a b c", 2, 0),
+            (5, "a b c d e", 2, 2),
+            (5, "a b c d", 1, 1),
+        ] {
+            let tolerance = FailureTolerance::of_voters(voters, caught_up.split(' '));
+            assert_eq!(tolerance, FailureTolerance { nodes, zones }, "{caught_up} of {voters}");
+        }
+    }
 }

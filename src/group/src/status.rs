@@ -86,6 +86,15 @@ impl Status {
         }
     }
 
+    /// Waits until the vote, the role or the membership of this replica changes. Never returns if the group has stopped.
+    pub async fn role_changed(&self) {
+        let mut role = self.leadership.raft.server_metrics();
+        drop(role.borrow_and_update());
+        if role.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// Returns how many followers have the entry at `index`, as soon as that is `at_least` or `timeout` has passed. Returns
     /// `None` if this replica does not lead.
     pub async fn await_followers(&self, index: u64, at_least: usize, timeout: Duration) -> Option<usize> {
@@ -217,6 +226,7 @@ impl Status {
             summary: self.summary(),
             joint: sets.iter().filter(|_| sets.len() > 1).map(|set| set.iter().copied().collect()).collect(),
             seen_by: self.node,
+            locks_wait_for: self.locks_wait_for(),
             log_first: log.first_index,
             log_last: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
@@ -229,6 +239,15 @@ impl Status {
             bytes: Some(stats.bytes),
             digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
         }
+    }
+
+    fn locks_wait_for(&self) -> Vec<GroupId> {
+        let stalled_ms = self.leadership.now_ms().saturating_sub(HEALTHY_WITHIN.as_millis() as u64);
+        let mut groups = BTreeSet::new();
+        for (_, participants) in self.leadership.map.read().txns().prepared_by(stalled_ms) {
+            groups.extend(participants.iter().copied().filter(|&group| group != self.id));
+        }
+        groups.into_iter().collect()
     }
 
     /// Returns the committed entries of this replica that its group has lost, if there are any. Such a replica accepts

@@ -45,13 +45,17 @@ export function memoryHealth({ nodes }) {
 function placement() {
   const paused = el('p', { class: 'warning', hidden: true }, '▲ Automatic rebalancing is paused, so dead nodes are not replaced.');
   const manual = el('p', { class: 'hint', hidden: true });
+  const tolerance = el('p', { class: 'hint' });
+  const failures = (count, kind) => `${count} ${kind} failure${count === 1 ? '' : 's'}`;
   listen(['cluster'], () => {
+    const { nodes, zones } = state.cluster.health.failure_tolerance;
+    setText(tolerance, `The cluster tolerates ${failures(nodes, 'node')}, ${failures(zones, 'zone')}.`);
     const groups = state.cluster.groups.filter((group) => group.placement === 'manual');
     paused.hidden = !state.cluster.rebalancing_paused;
     manual.hidden = groups.length === 0;
     setText(manual, `Placed manually: ${groups.map(({ id }) => format.groupName(id)).join(', ')}.`);
   });
-  return el('div', {}, paused, manual);
+  return el('div', {}, tolerance, paused, manual);
 }
 
 function reasons() {

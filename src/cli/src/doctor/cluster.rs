@@ -35,6 +35,8 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         links(cluster),
         leaders(cluster),
         quorum(cluster),
+        zones(cluster),
+        locks(cluster, groups),
         consistency(cluster, has_verified),
         placement(cluster),
         surplus_groups(cluster),
@@ -163,10 +165,8 @@ fn leaders(cluster: &ClusterView) -> Vec<Finding> {
 /// Reports the health of the groups that have a leader. That a group has none has already been reported.
 fn quorum(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("quorum");
-    let mut fragile = 0;
     for group in cluster.groups.iter().filter(|group| group.leader.is_some()) {
         let Some(health) = &group.health else { continue };
-        fragile += usize::from(!health.essential.is_empty());
         if health.state != HealthState::Available {
             let keep = if health.essential.is_empty() {
                 String::new()
@@ -179,18 +179,52 @@ fn quorum(cluster: &ClusterView) -> Vec<Finding> {
             );
         }
     }
-    if cluster.groups.iter().any(|group| group.leader.is_none()) {
-        return check.problems;
+    let tolerance = cluster.health.failure_tolerance;
+    let mut detail = format!("the cluster tolerates {tolerance}");
+    let is_complete = check.problems.is_empty() && cluster.groups.iter().all(|group| group.leader.is_some());
+    if !is_complete {
+        // The problems of the groups are the cause, so this finding is not another one.
+        check.problems.push(Finding::passed("tolerance", format!("{detail} now")));
+    } else if tolerance.nodes == 0 {
+        detail += ": a group has fewer than three voters by design";
+    } else if tolerance.nodes == 1 && cluster.nodes.len() >= 5 && cluster.replication_factor < 5 {
+        detail += "; to tolerate 2 nodes with less capacity, run: quorate rebalance --replication-factor 5";
     }
-    check.or_passed(match fragile {
-        0 => "every group tolerates the failure of one voter".to_owned(),
-        1 => {
-            "1 group has fewer than three voters by design, so it does not tolerate a node failure".to_owned()
+    check.or_passed(detail)
+}
+
+/// Reports zones that give no protection. A cluster in one zone does not expect any.
+fn zones(cluster: &ClusterView) -> Vec<Finding> {
+    let zones: BTreeSet<&str> = cluster.nodes.iter().map(|node| node.zone.as_str()).collect();
+    let mut check = Check::new("zones");
+    for &zone in zones.iter().filter(|_| zones.len() > 1) {
+        let is_in_zone = |id: &&NodeId| cluster.nodes.iter().any(|node| node.id == **id && node.zone == zone);
+        let needs_zone = |group: &&GroupSummary| 2 * group.voters.iter().filter(is_in_zone).count() >= group.voters.len();
+        let groups: Vec<_> = cluster.groups.iter().filter(needs_zone).map(|group| group.id).collect();
+        if !groups.is_empty() {
+            let detail = format!("zone {zone:?} has at least half of the voters of {}", named("group", &groups));
+            let hint = "add or replace nodes until there are three zones of about equal size";
+            check.problem(detail, needing_quorum(cluster, hint));
         }
-        _ => format!(
-            "{fragile} groups have fewer than three voters by design, so they do not tolerate a node failure"
-        ),
-    })
+    }
+    check.problems
+}
+
+/// Reports the keys of healthy groups that are locked until another group returns.
+fn locks(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
+    let lost = cluster.groups_in(HealthState::Unavailable);
+    let mut check = Check::new("locks");
+    for view in groups.iter().filter(|view| !lost.contains(&view.summary.id)) {
+        let awaited: Vec<_> = view.locks_wait_for.iter().filter(|group| lost.contains(group)).collect();
+        if !awaited.is_empty() {
+            let awaited = named("group", &awaited);
+            check.problem(
+                format!("keys of group {} are locked by undecided transactions that wait for {awaited}", view.summary.id),
+                format!("restore the quorum of {awaited}; if its nodes are lost for good, see docs/operations/runbook.md"),
+            );
+        }
+    }
+    check.problems
 }
 
 fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> String {

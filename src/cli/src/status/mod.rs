@@ -74,6 +74,7 @@ fn render(cluster: &ClusterView) -> String {
         cluster.replication_factor,
     );
     head += &format!("HEALTH   {}\n", verdict(health));
+    head += &format!("FAILURES tolerates {}\n", health.failure_tolerance);
     if cluster.rebalancing_paused {
         head += "PAUSED   rebalancing is paused, so dead nodes are not replaced (quorate rebalance resume)\n";
     }
@@ -206,6 +207,7 @@ mod tests {
                 nodes_up: 1,
                 groups_ok: 1,
                 slots_served: 16_384,
+                ..HealthView::default()
             },
             ..ClusterView::default()
         }
@@ -216,6 +218,7 @@ mod tests {
         let expected = "\
 CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3
 HEALTH   degraded: node 2 is down
+FAILURES tolerates 0 node failures, 0 zone failures
 NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
 1     127.0.0.1:7070   a     active  0.1.0    1      3         3.1/8.0G   1.2G
 2     127.0.0.1:7071   -     down    -        -      -         -          -
@@ -250,7 +253,10 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();
         assert_eq!((&all["cluster_id"], &all["epoch"]), (&"demo".into(), &4.into()));
-        let health = serde_json::json!({ "state": "degraded", "reasons": ["node 2 is down"], "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384 });
+        let health = serde_json::json!({
+            "state": "degraded", "reasons": ["node 2 is down"], "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384,
+            "failure_tolerance": { "nodes": 0, "zones": 0 },
+        });
         assert_eq!(all["health"], health);
         let group = serde_json::json!({
             "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "placement": "automatic", "slots": 16_384,

@@ -1,4 +1,4 @@
-//! The recent events of the cluster: elections, membership, repairs and settings.
+//! The recent events of the cluster: elections, membership, health, repairs and settings. Each node logs them.
 //!
 //! A node periodically lists the facts that it knows, such as "node 2 is unreachable". A fact that begins or ends is an event. Many
 //! nodes know the same fact, so each has one reporter, which sends the event to all. Events are kept in memory, and a starting node
@@ -7,12 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tokio::time::sleep;
+use futures_util::stream::FuturesUnordered;
+use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{Event, Operation, OperationState, TransferPhase};
+use quorate_common::api_types::{ClusterView, Event, Operation, OperationState, TransferPhase};
 use quorate_common::config::online::EVICTION_POLICY;
-use quorate_common::health::named;
+use quorate_common::health::{GroupHealth, HealthState, named};
 use quorate_group::Group;
 use quorate_net::transport::PeerState;
 use quorate_node::meta_group::namespaces::display_name;
@@ -21,9 +24,10 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_util::clock::wall_ms;
 
+use crate::health::status::Status;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
-use crate::limits::{EVENTS_INTERVAL, EVENTS_KEPT_MAX, VIEW_TIMEOUT};
+use crate::limits::{EVENTS_INTERVAL, EVENTS_KEPT_MAX, VERDICT_INTERVAL, VIEW_TIMEOUT};
 
 /// The node that reports the beginning and the end of a fact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +78,22 @@ impl Events {
         self.kept.lock().iter().rev().cloned().collect()
     }
 
-    pub(crate) fn add(&self, events: impl IntoIterator<Item = Event>) {
+    /// Logs and keeps events that have just happened.
+    pub(crate) fn record(&self, events: Vec<Event>) {
+        for Event { node, kind, text, .. } in &events {
+            tracing::info!(kind, reporter = node, "{text}");
+        }
+        self.add(events);
+    }
+
+    async fn publish(&self, events: Vec<Event>) {
+        if !events.is_empty() {
+            self.record(events.clone());
+            self.admin.call_nodes::<()>(self.running_peers(), &AdminRequest::AddEvents { events }, VIEW_TIMEOUT).await;
+        }
+    }
+
+    fn add(&self, events: impl IntoIterator<Item = Event>) {
         let mut kept = self.kept.lock();
         kept.extend(events);
         while kept.len() > EVENTS_KEPT_MAX {
@@ -90,7 +109,13 @@ impl Events {
         let mut changed = self.metadata.subscribe();
         let mut before: Option<Facts> = None;
         loop {
-            let _ = tokio::time::timeout(EVENTS_INTERVAL, changed.changed()).await;
+            let replicas = self.storage.replicas.all();
+            let mut roles: FuturesUnordered<_> = replicas.iter().map(|group| group.status().role_changed()).collect();
+            tokio::select! {
+                _ = changed.changed() => {}
+                Some(()) = roles.next() => {}
+                () = sleep(EVENTS_INTERVAL) => {}
+            }
             let Some(metadata) = self.metadata.get() else { continue };
             let mut now = self.facts(&metadata);
             let is_first = before.is_none();
@@ -99,13 +124,44 @@ impl Events {
             if is_first {
                 self.recent().await;
             }
-            if !events.is_empty() {
-                self.add(events.clone());
-                self.admin
-                    .call_nodes::<()>(self.running_peers(), &AdminRequest::AddEvents { events }, VIEW_TIMEOUT)
-                    .await;
-            }
+            self.publish(events).await;
         }
+    }
+
+    /// Background task that reports each change of a health verdict, while this is the running node with the lowest id.
+    pub(crate) async fn report_verdicts(self: Arc<Self>, status: Arc<Status>) {
+        loop {
+            sleep(VERDICT_INTERVAL).await;
+            if self.running_peers().iter().any(|&peer| peer < self.storage.id) {
+                continue;
+            }
+            let Ok(ClusterView { groups, health, .. }) = status.cluster().await else { continue };
+            let mut events = Vec::new();
+            for group in groups {
+                let GroupHealth { state, reason, .. } = group.health.unwrap_or_default();
+                events.extend(self.new_verdict(&format!("Group {} is ", group.id), state, &reason));
+            }
+            events.extend(self.new_verdict("The cluster is ", health.state, &health.reasons.join("; ")));
+            self.publish(events).await;
+        }
+    }
+
+    /// Returns the event for a verdict, unless the last one about its subject says the same. That one may come from an
+    /// earlier reporter.
+    fn new_verdict(&self, subject: &str, state: HealthState, reason: &str) -> Option<Event> {
+        let kept = self.kept.lock();
+        let last = kept.iter().rfind(|event| event.kind == "health" && event.text.starts_with(subject));
+        let verdict = format!("{subject}{}", state.name());
+        if last.map_or(state == HealthState::Available, |last| last.text.starts_with(&verdict)) {
+            return None;
+        }
+        Some(Event {
+            // The clock of that reporter may be ahead.
+            at_ms: wall_ms().max(last.map_or(0, |last| last.at_ms + 1)),
+            node: self.storage.id,
+            kind: "health".to_owned(),
+            text: if reason.is_empty() { format!("{verdict}.") } else { format!("{verdict}: {reason}.") },
+        })
     }
 
     /// Returns the events that this node must report. Without earlier facts, those that other nodes know too are no news.

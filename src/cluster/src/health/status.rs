@@ -9,7 +9,7 @@ use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::*;
 use quorate_common::error::{Error, Result};
-use quorate_common::health::{GroupHealth, HealthView, named};
+use quorate_common::health::{FailureTolerance, GroupHealth, HealthView, named};
 use quorate_common::metrics::Scrape;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
@@ -22,13 +22,13 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_util::clock;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::health::availability::Availability;
 use crate::health::health_metrics;
-use crate::limits::{LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
+use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
 use crate::membership::{change_error, unknown_node};
 use crate::rebalance::RESUME_REMEDY;
 
@@ -44,6 +44,8 @@ pub struct Status {
     pub(crate) security: Security,
     /// Whether this node started without data, and has not been ready since.
     pub(crate) is_new: AtomicBool,
+    /// Whether this process has passed the checks of [`Self::serving`] once.
+    pub(crate) has_served: AtomicBool,
 }
 
 impl Status {
@@ -110,6 +112,9 @@ impl Status {
         let led = self.storage.replicas.all().into_iter().filter(|group| group.leads());
         let led: Vec<GroupView> = led.map(|group| self.judged(group.status().view(false))).collect();
         health_metrics::groups(&led, &mut scrape);
+        let FailureTolerance { nodes, zones } = self.availability.failure_tolerance();
+        let help = "Further nodes or zones that may fail without stopping any group, as this node sees the cluster.";
+        scrape.gauge("quorate_failure_tolerance", help).by("domain", [("node", nodes), ("zone", zones)]);
         let help =
             "1 if automatic rebalancing is paused, so that the replicas of a dead node are not replaced.";
         let is_paused = metadata.as_ref().is_some_and(|metadata| !metadata.rebalances);
@@ -143,8 +148,10 @@ impl Status {
     /// Completes a group's view, and adds the health.
     fn judged(&self, view: GroupView) -> GroupView {
         let mut view = self.completed(view);
-        let required = self.metadata.get().map_or(1, |metadata| metadata.voters_required(view.summary.id));
-        view.summary.health = Some(GroupHealth::of(&view, required));
+        view.summary.health = Some(match self.metadata.get() {
+            Some(metadata) => metadata.health_of(&view),
+            None => GroupHealth::of(&view, 1, |_| ""),
+        });
         view
     }
 
@@ -259,7 +266,8 @@ impl Status {
             let (missing, nodes) = (self.storage.unreachable_peers().len(), self.storage.peers().len() + 1);
             let is_leaderless =
                 || self.storage.replicas.all().iter().any(|group| group.status().leader().is_none());
-            missing > 0 && (2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless())
+            let is_needed = 2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless();
+            missing > 0 && is_needed && !self.serving().ready
         };
         is_waiting.then(|| self.storage.describe_wait())
     }
@@ -300,12 +308,11 @@ impl Status {
             members.difference(&metadata.replaced).count()
                 < wanted.min(metadata.nodes.keys().filter(is_host).count())
         };
-        let owns_slots = |group: GroupId| metadata.slots.iter().any(|range| range.group == group);
         let mut lacking: Vec<GroupId> = metadata
             .groups
             .iter()
             .filter(|(group, nodes)| {
-                lacks_replicas(nodes, metadata.voters_target(**group)) && owns_slots(**group)
+                lacks_replicas(nodes, metadata.voters_target(**group)) && metadata.has_slots(**group) && !self.requests.router.is_down(**group)
             })
             .map(|(&group, _)| group)
             .collect();
@@ -323,9 +330,34 @@ impl Status {
             .then(|| format!("waiting for the missing voters of {}{paused}", named("group", &lacking)))
     }
 
-    /// Returns whether this node can serve, with the result of each check.
+    /// Returns once this node serves. The checks depend on that moment, which no client need observe.
+    pub(crate) async fn await_serving(self: Arc<Self>) {
+        while !self.serving().ready {
+            sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
+        }
+    }
+
+    /// Returns whether the other nodes lack a leader of this group too, so that clients gain nothing by avoiding this one.
+    fn is_shared_outage(&self, group: GroupId) -> bool {
+        if self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some()) {
+            false
+        } else if self.has_served.load(Ordering::Relaxed) {
+            !self.availability.misses_leader_of(group)
+        } else {
+            // A starting node may not have reached its peers yet. Without the meta group, it does not even know
+            // whether it still belongs to the cluster.
+            group != META_GROUP && self.requests.router.is_down(group)
+        }
+    }
+
+    /// Returns whether clients should use this node, with the result of each check. A failure that the other nodes
+    /// share does not count while this one can serve some keys.
     pub fn serving(&self) -> ReadyView {
-        let groups = self.storage.replicas.all();
+        let all = self.storage.replicas.all();
+        let serves_any_group = self.availability.serves_any_group();
+        let is_excused = |group: GroupId| serves_any_group && self.is_shared_outage(group);
+        let groups: Vec<_> = all.iter().filter(|group| !is_excused(group.id())).collect();
+        let checked = if groups.len() == all.len() { "all groups" } else { "all groups that have a quorum" };
         let check = |name: &str, problem: Option<String>, otherwise: &str| ReadyCheck {
             name: name.into(),
             ok: problem.is_none(),
@@ -334,7 +366,7 @@ impl Status {
         let check_groups = |name: &str, test: &dyn Fn(&Group) -> bool| {
             let failing: Vec<u32> =
                 groups.iter().filter(|group| !test(group)).map(|group| group.id()).collect();
-            check(name, (!failing.is_empty()).then(|| format!("not {failing:?}")), "all groups")
+            check(name, (!failing.is_empty()).then(|| format!("not {failing:?}")), checked)
         };
         let mut leaders = check_groups("leaders", &|group| group.status().leader().is_some());
         if leaders.ok && self.availability.is_unavailable() {
@@ -349,19 +381,22 @@ impl Status {
         let replicas = &self.storage.replicas;
         let closed =
             replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
+        let closed = closed.filter(|&group| !is_excused(group));
         let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
-        let tasks = self.dead_tasks(&groups);
+        let tasks = self.dead_tasks(&all);
         let checks = vec![
             check("joined", waiting, "in a cluster"),
             leaders,
             caught_up,
             slots,
             check("repair", (!repairs.is_empty()).then(|| repairs.join("; ")), "nothing to repair"),
-            check("disk", disk.err(), "writable"),
+            check("disk", disk.err(), if self.storage.is_disk_full() { "full, and no other node has space" } else { "writable" }),
             check("tasks", tasks, "all running"),
             check("drain", self.storage.is_draining().then(|| "the node is stopping".into()), "not stopping"),
         ];
-        ReadyView { ready: checks.iter().all(|check| check.ok), checks }
+        let ready = checks.iter().all(|check| check.ok);
+        self.has_served.fetch_or(ready, Ordering::Relaxed);
+        ReadyView { ready, checks }
     }
 
     /// Describes the essential tasks that have died, if there are any.
@@ -378,7 +413,9 @@ impl Status {
 
     fn disk_check(&self) -> std::result::Result<(), String> {
         self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
-        self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
+        // If all disks are full, the nodes still serve reads.
+        let full = self.storage.disk.state().full.filter(|_| self.availability.has_peer_with_space());
+        full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
     }
 
     pub(crate) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
@@ -444,9 +481,6 @@ impl Status {
         let own = self.storage.replicas.get(group).map(|replica| replica.status().summary());
         let leader =
             own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.router.living_leader(group));
-        if own.is_none() {
-            self.requests.router.request_leader_refresh();
-        }
         let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
         let voters: Vec<NodeId> =
             own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);

@@ -120,7 +120,7 @@ async fn compare(state: State) {
     until(&format!("the verdict has settled: {state:?}"), || {
         let group = rig.at(up.iter().copied().find(|&node| rig.at(node).leads()).unwrap_or(1));
         (0..CAUGHT_UP_INTERVALS).for_each(|_| group.pace_catch_ups(u64::MAX));
-        health = GroupHealth::of(&group.status().view(false), REPLICATION_FACTOR);
+        health = GroupHealth::of(&group.status().view(false), REPLICATION_FACTOR, |_| "");
         !has_quorum || up.iter().all(|node| health.caught_up.contains(node) || !voters.contains(node))
     })
     .await;

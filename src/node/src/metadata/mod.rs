@@ -10,10 +10,11 @@ pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_common::health::GroupHealth;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{ConsistencyView, NodeSpec, Operation, OperationState, SlotRange};
+use quorate_common::api_types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
 use quorate_common::config::online::Overrides;
 use quorate_common::error::Result;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
@@ -366,6 +367,17 @@ impl ClusterMetadata {
             META_GROUP => self.voters_target(group).min(META_VOTERS_MAX),
             _ => self.voters_target(group),
         }
+    }
+
+    /// Judges a group by its leader's view.
+    pub fn health_of(&self, view: &GroupView) -> GroupHealth {
+        let zone_of = |node| self.nodes.get(&node).map_or("", |record| record.zone.as_str());
+        GroupHealth::of(view, self.voters_required(view.summary.id), zone_of)
+    }
+
+    /// Returns whether the slot table gives a group any slots.
+    pub fn has_slots(&self, group: GroupId) -> bool {
+        self.slots.iter().any(|range| range.group == group)
     }
 
     /// Returns the number of voters that an operator has chosen for a group, or else the replication factor.

@@ -58,11 +58,11 @@ impl Reader {
         if let Some(replica) = self.router.storage.replicas.get(group) {
             let found = if read.consistency == Consistency::Local {
                 self.read_monotonic(&replica, &read).await
-            } else if self.router.admit_leading(&replica).is_ok() {
+            } else if self.admit_read(&replica, &read).is_ok() {
                 tracing::debug!(target: TARGET, group, node = self.router.id, "route");
                 let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
                 reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
-            } else if self.router.is_removed(group) {
+            } else if self.router.is_removed(group) || self.router.is_down(group) {
                 None
             } else {
                 self.read_as_follower(&replica, &read, deadline).await
@@ -86,6 +86,11 @@ impl Reader {
         };
         // Boxing keeps the state of the retries out of the future of every read.
         Box::pin(self.router.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
+    }
+
+    fn admit_read(&self, replica: &Group, read: &GroupRead<impl ToRead>) -> Forwarded<()> {
+        self.router.admit_leading(replica)?;
+        self.router.check_read_locks(replica, &read.query)
     }
 
     /// Executes a local read, unless the replica is older than an earlier read through this node.
@@ -178,7 +183,7 @@ impl Reader {
             }
             return Ok(self.read_local(&replica, &read.query).await);
         }
-        self.router.admit_leading(&replica)?;
+        self.admit_read(&replica, read)?;
         let reading = replica.reads().read(&read.query, proof(read.consistency), deadline);
         let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
         let reading = confirmed(read.group, reading.instrument(span).await)?;

@@ -82,7 +82,7 @@ impl Reader {
         replica: &Arc<Group>,
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> GroupResponse {
-        if replica.reads().staleness().is_none() {
+        if replica.reads().staleness().is_none() && !self.router.is_down(replica.id()) {
             let within =
                 Duration::from_millis(self.router.storage.own_config.request_timeout / FIRST_REFRESH_DIVISOR);
             Box::pin(refresh(&self.read_indexes, replica, within)).await;

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::Requests;
 use super::write::{WriteResults, fail, group_of_command};
-use crate::deadline::Deadline;
-use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
+use crate::deadline::{Deadline, left};
+use crate::limits::{PIPELINE_RESUME_TIME_MIN, PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
@@ -132,7 +132,7 @@ impl Requests {
                 }
             }
             if let Some(Err(error)) = &results[first] {
-                smaller = self.limit_failure(error.clone(), writes, first..end, &mut results);
+                smaller = self.limit_failure(error.clone(), writes, first..end, &mut results, deadline.at());
             }
             commands_max = smaller.unwrap_or(BATCH_COMMANDS_MAX.min(2 * commands_max));
             let has_progressed = matches!(results[first], Some(Ok(_)));
@@ -253,9 +253,26 @@ impl Requests {
         writes: &[Command],
         segment: Range<usize>,
         results: &mut WriteResults,
+        deadline: Instant,
     ) -> Option<usize> {
+        let needs_group = |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
+        let is_down = error.group.is_some_and(|group| self.router.is_down(group));
         match error.kind {
             _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
+            // Only the commands for that group fail. A multiplexing client has unrelated ones in the same pipeline.
+            ErrorKind::NoLeader if is_down && left(deadline) >= PIPELINE_RESUME_TIME_MIN => {
+                let mut resent = 0;
+                for (index, result) in results.iter_mut().enumerate().skip(segment.start) {
+                    if needs_group(&writes[index]) {
+                        result.get_or_insert_with(|| Err(error.clone()));
+                    } else if segment.len() > 1 && matches!(result, Some(Err(own)) if *own == error) {
+                        *result = None;
+                        resent += 1;
+                    }
+                }
+                // The cause may be a lock that waits for the group. Halving isolates the command that needs it.
+                return (resent > 0).then(|| usize::div_ceil(resent, 2));
+            }
             // The deadline is near, so later commands would only get an unknown outcome. After a full disk, the caller
             // may repeat the reads, which it could not if later writes had taken effect.
             ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving | ErrorKind::DiskFull => {
@@ -264,10 +281,7 @@ impl Requests {
             // Only the commands that store data in the full group fail. The others are sent again.
             ErrorKind::QuotaExceeded => {
                 let has_failed = |index: &usize| matches!(&results[*index], Some(Err(own)) if *own == error);
-                let needs_memory = |index: &usize| {
-                    let mut groups = writes[*index].keys().map(|key| self.router.group_of(key.slot()).ok());
-                    writes[*index].growth() == Growth::Data && groups.any(|group| group == error.group)
-                };
+                let needs_memory = |&index: &usize| writes[index].growth() == Growth::Data && needs_group(&writes[index]);
                 let (causes, others): (Vec<usize>, Vec<usize>) =
                     segment.filter(has_failed).partition(needs_memory);
                 let smaller = if causes.is_empty() {

@@ -21,7 +21,6 @@ use super::Router;
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
     all: RwLock<BTreeMap<GroupId, NodeId>>,
-    refresh: Notify,
 }
 
 impl Router {
@@ -122,13 +121,5 @@ impl Router {
         }
     }
 
-    /// Wakes the task that polls the other nodes for the groups that they lead.
-    pub fn request_leader_refresh(&self) {
-        self.leaders.refresh.notify_one();
-    }
 
-    /// Waits for a call of [`Self::request_leader_refresh`].
-    pub async fn leader_refresh_requested(&self) {
-        self.leaders.refresh.notified().await;
-    }
 }

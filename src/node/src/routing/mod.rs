@@ -4,6 +4,7 @@
 //! its deadline fails with `no-leader`, not applied. The writer handles the writes whose outcome is unknown.
 
 mod leader_cache;
+mod outages;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +19,11 @@ use quorate_group::Group;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 
+use self::outages::{Outages, outage_error};
 use self::leader_cache::LeaderCache;
 use crate::deadline::left;
 use crate::errors::no_key;
-use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE};
+use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE};
 use crate::metadata::local_copy::LocalMetadata;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::{Declined, Forwarded};
@@ -56,11 +58,12 @@ pub struct Router {
     pub storage: Arc<Storage>,
     pub(crate) metadata: LocalMetadata,
     leaders: LeaderCache,
+    outages: Outages,
 }
 
 impl Router {
     pub(crate) fn new(storage: Arc<Storage>) -> Self {
-        Self { id: storage.id, storage, metadata: LocalMetadata::default(), leaders: LeaderCache::default() }
+        Self { id: storage.id, storage, metadata: LocalMetadata::default(), leaders: LeaderCache::default(), outages: Outages::default() }
     }
 
     /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
@@ -76,7 +79,8 @@ impl Router {
         self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 
-    /// Retries at the probable leader until an attempt finishes or the deadline passes.
+    /// Retries at the probable leader until an attempt finishes or the deadline passes. It does not wait for a group
+    /// that [is down](Self::is_down).
     ///
     /// # Errors
     /// Those of an attempt. Otherwise `no-leader`, or `moving` if the group was removed; neither is applied.
@@ -95,7 +99,8 @@ impl Router {
             }
             let last_seen;
             let led_by = self.storage.replicas.get(group).and_then(|replica| replica.status().last_leader());
-            match self.target(group, tried) {
+            let is_down = self.is_down(group);
+            match self.target(group, tried).filter(|&node| !is_down || self.storage.is_alive(node)) {
                 Some(node) => match attempt(node).await {
                     Attempt::Finished(result) => return result,
                     Attempt::Redirect(hint) => {
@@ -113,8 +118,14 @@ impl Router {
             if Instant::now() + ROUTE_PAUSE >= deadline {
                 return Err(no_leader(group, &last_seen));
             }
+            if is_down && tried >= OUTAGE_ATTEMPTS {
+                // A caller that repeats its request at once must not spin.
+                tokio::time::sleep(ROUTE_PAUSE).await;
+                let problem = format!("group {group} has no reachable leader: it has lost its quorum");
+                return Err(outage_error(group, &problem));
+            }
             // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
-            if tried > 2 || self.living_leader(group).is_none() {
+            if !is_down && (tried > 2 || self.living_leader(group).is_none()) {
                 self.pause_for_leader(group, led_by).await;
             }
         }
@@ -159,7 +170,7 @@ impl Router {
 
     /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
     pub(crate) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
-        if !replica.leads() {
+        if !replica.leads() || self.is_down(replica.id()) {
             return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));
         }
         self.check_log(replica.id())

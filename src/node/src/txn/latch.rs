@@ -113,11 +113,13 @@ impl Coordinator {
             return Err(Declined::NotLeader(None));
         };
         self.router.admit_leading(&replica)?;
+        self.router.check_latch_locks(&replica, keys)?;
         tokio::select! {
             biased;
             ticket = replica.latches().acquire(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
             () = self.latch_expired(&replica, holder, wait_deadline(deadline)) => {
                 self.router.admit_leading(&replica)?;
+                self.router.check_latch_locks(&replica, keys)?;
                 Err(Declined::Error(contention_timeout().group(group)))
             }
         }

@@ -186,6 +186,10 @@ impl Coordinator {
 
     async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
         let shares = Arc::new(self.shares(txn)?);
+        for &group in shares.keys().filter(|&&group| self.router.is_down(group)) {
+            // This fails without waiting for a round, unless the group has just returned.
+            self.read_time(group, deadline).await?;
+        }
         Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares))
     }
 
@@ -264,7 +268,8 @@ impl Coordinator {
     async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {
-            Some(time_ms) if time_ms > 0 => Ok(time_ms),
+            // The probe of a group that is down ends the attempt before it has locked keys in the others.
+            Some(time_ms) if time_ms > 0 && !self.router.is_down(group) => Ok(time_ms),
             _ => self.probe(group, deadline.min(self.probe_deadline())).await,
         }
     }
@@ -276,8 +281,7 @@ impl Coordinator {
 
     /// Returns when a group counts as unavailable if it has not responded to a request that is sent now.
     fn probe_deadline(&self) -> Instant {
-        let request_timeout = Duration::from_millis(self.router.storage.own_config.request_timeout);
-        Instant::now() + self.router.with_round_trips(request_timeout / TXN_PROBE_TIMEOUT_DIVISOR)
+        Instant::now() + self.router.with_round_trips(self.router.request_timeout() / TXN_PROBE_TIMEOUT_DIVISOR)
     }
 
     async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {

@@ -208,7 +208,7 @@ impl<'a> Prepares<'a> {
             let Replies { time_ms, mut replies } =
                 match self.coordinator.writer.write_group(group, batch, self.deadline.at()).await {
                     Ok(response) => response,
-                    Err(error) if error.kind == ErrorKind::NoLeader && !is_unknown(&error) => {
+                    Err(error) if is_leaderless(group, &error) => {
                         return Err(Failure::Leaderless(group, error));
                     }
                     Err(error) => return Err(Failure::Error(error)),
@@ -269,6 +269,7 @@ impl<'a> Prepares<'a> {
     }
 }
 
-fn is_unknown(error: &Error) -> bool {
-    error.outcome == Some(Outcome::Unknown)
+/// The error names another group if this one has a lock that waits for it.
+fn is_leaderless(group: GroupId, error: &Error) -> bool {
+    error.kind == ErrorKind::NoLeader && error.outcome != Some(Outcome::Unknown) && error.group == Some(group)
 }

@@ -77,6 +77,7 @@ impl Coordinator {
     ) -> Forwarded<Option<Failure>> {
         let batch = Batch::new(&[prepare]);
         let admitted = self.writer.admission.admit_write(replica, &batch);
+        let admitted = admitted.and_then(|()| self.router.check_write_locks(replica, &batch));
         match admitted.and_then(|()| check_namespace_quotas(replica, &batch)) {
             Err(Declined::Error(error)) => return Ok(Some(Failure::Error(error))),
             other => other?,

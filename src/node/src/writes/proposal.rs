@@ -261,6 +261,7 @@ impl Writer {
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
         check_namespace_quotas(&replica, executed)?;
+        self.router.check_write_locks(&replica, executed)?;
         let waiting = replica.latches().await_keys(executed);
         let wait_until = wait_deadline(deadline);
         let give_up_at = batch.patience.and_then(|patience| Instant::now().checked_add(patience));
@@ -276,6 +277,7 @@ impl Writer {
             Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
             // The sender of a joined batch resends its writes separately.
             Ok(Err(Contended::Joined)) | Err(_) => {
+                self.router.check_write_locks(&replica, executed)?;
                 return Err(Declined::Error(contention_timeout().group(group)));
             }
         };

@@ -546,6 +546,25 @@ impl Transactions {
         Some(self.shared.as_ref()?.prepared.get(&id)?.since_ms)
     }
 
+    /// Returns the keys that a prepared transaction has locked.
+    pub fn keys_of(&self, id: TxnId) -> impl Iterator<Item = &Key> {
+        let txn = self.shared.as_ref().and_then(|txns| txns.prepared.get(&id));
+        txn.into_iter().flat_map(|txn| &txn.keys).map(|locked| &locked.key)
+    }
+
+    /// Returns whether this transaction has locked the key.
+    pub fn is_locked_by(&self, key: &Key, id: TxnId) -> bool {
+        let holders = self.shared.as_ref().map(|txns| txns.holders(KeyLocation::of(key)));
+        holders.unwrap_or_default().iter().any(|holder| holder.id == id)
+    }
+
+    /// Returns the undecided transactions that were prepared at or before `time_ms`, each with the groups on which its
+    /// outcome depends.
+    pub fn prepared_by(&self, time_ms: u64) -> impl Iterator<Item = (TxnId, &[GroupId])> {
+        let prepared = self.shared.iter().flat_map(|txns| &txns.prepared);
+        prepared.filter(move |(_, txn)| txn.since_ms <= time_ms).map(|(id, txn)| (*id, &txn.participants[..]))
+    }
+
     /// Returns the slots that this transaction has released, while it is undecided.
     pub fn released_slots(&self, id: TxnId) -> Option<SlotSet> {
         self.shared.as_ref()?.prepared.get(&id)?.slots.clone()

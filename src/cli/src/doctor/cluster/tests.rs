@@ -44,6 +44,7 @@ fn group(id: u32) -> GroupView {
         summary,
         seen_by: 1,
         joint: Vec::new(),
+        locks_wait_for: Vec::new(),
         log_first: None,
         log_last: Some(100),
         committed: Some(100),
@@ -65,7 +66,7 @@ fn findings_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> 
         ClusterView { replication_factor: 3, nodes: (1..=3).map(node).collect(), ..ClusterView::default() };
     spoil(&mut cluster, &mut groups);
     for view in &groups {
-        let health = Some(GroupHealth::of(view, cluster.replication_factor));
+        let health = Some(GroupHealth::of(view, cluster.replication_factor, |_| ""));
         cluster.groups.push(GroupSummary { health, ..view.summary.clone() });
     }
     cluster.health = HealthView::of(&cluster);
@@ -93,6 +94,31 @@ fn healthy_cluster_passes_every_check() {
     let findings = findings_after(|_, _| {});
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
     assert_eq!(findings.len(), 13);
+}
+
+#[test]
+fn zone_with_a_majority_of_the_voters_is_a_problem() {
+    let with_zones = |zones: [&str; 3]| {
+        problems_after(|cluster, _| {
+            for (node, zone) in cluster.nodes.iter_mut().zip(zones) {
+                node.zone = zone.into();
+            }
+        })
+    };
+    assert_only(&with_zones(["a", "a", "b"]), "zones", "zone \"a\" has at least half");
+    assert_eq!(with_zones(["a", "b", "c"]), []);
+    assert_eq!(with_zones(["a", "a", "a"]), []);
+}
+
+#[test]
+fn lock_is_reported_with_the_group_that_it_waits_for() {
+    let mut problems = problems_after(|_, groups| {
+        groups.extend([group(2), group(3)]);
+        groups[3].summary.leader = None;
+        groups[1].locks_wait_for = vec![2, 3];
+    });
+    problems.retain(|(check, _)| *check == "locks");
+    assert_only(&problems, "locks", "group 1 are locked by undecided transactions that wait for group 3");
 }
 
 #[test]

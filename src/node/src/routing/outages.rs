@@ -1,0 +1,104 @@
+//! The groups that have no quorum, and the requests that need not wait for them (`docs/decisions/quorum-loss.md`).
+//!
+//! The control plane reports the outages. A wrong report costs only availability.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use quorate_base::GroupId;
+use quorate_base::key::Key;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_group::{Batch, Group, GroupQuery};
+use quorate_state::command::{TxnId, decode_commands};
+use quorate_state::map::TtlMap;
+
+use super::Router;
+use crate::limits::OUTAGE_RETRY_AFTER_MS;
+use crate::rpc::{Declined, Forwarded};
+
+/// For how long each unavailable group has been so.
+#[derive(Debug, Default)]
+pub(super) struct Outages(RwLock<BTreeMap<GroupId, Duration>>);
+
+impl Router {
+    /// Records the groups in which this node reaches no leader with a quorum, and for how long that has been so.
+    pub fn set_outages(&self, outages: BTreeMap<GroupId, Duration>) {
+        *self.outages.0.write() = outages;
+    }
+
+    /// Returns whether a group has had no quorum for the request timeout. Requests do not wait for such a group.
+    pub fn is_down(&self, group: GroupId) -> bool {
+        self.outage_of(group).is_some_and(|outage| outage >= self.request_timeout())
+    }
+
+    fn outage_of(&self, group: GroupId) -> Option<Duration> {
+        let outage = *self.outages.0.read().get(&group)?;
+        // A local replica learns of a new leader before the next report.
+        let has_ended = self.storage.replicas.get(group).is_some_and(|replica| replica.status().is_available());
+        (!has_ended).then_some(outage)
+    }
+
+    /// Returns the node's `--request-timeout`.
+    pub fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.storage.own_config.request_timeout)
+    }
+
+    /// Refuses a batch that would wait for a lock until the outage of another group ends.
+    pub(crate) fn check_write_locks(&self, replica: &Group, batch: &Batch) -> Forwarded<()> {
+        self.check_locks(replica, |map, stalled| {
+            let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+            commands.iter().any(|command| map.view().stays_blocked(command, map.time_ms(), |id| id != stalled))
+        })
+    }
+
+    /// Like [`Self::check_write_locks`], for a request to latch keys.
+    pub(crate) fn check_latch_locks(&self, replica: &Group, keys: &[Key]) -> Forwarded<()> {
+        self.check_locks(replica, |map, stalled| keys.iter().any(|key| map.txns().is_locked_by(key, stalled)))
+    }
+
+    /// Like [`Self::check_write_locks`], for a linearizable read.
+    pub(crate) fn check_read_locks(&self, replica: &Group, query: &GroupQuery<impl Borrow<Key>>) -> Forwarded<()> {
+        self.check_locks(replica, |map, stalled| {
+            let is_hidden = |key: &Key| {
+                map.txns().is_locked_by(key, stalled) && map.view().undecided_since(key, map.time_ms()).is_some()
+            };
+            match query {
+                GroupQuery::Keys(keys) => keys.iter().any(|(key, _)| is_hidden(key.borrow())),
+                GroupQuery::Compare(keys) => keys.iter().any(|(key, _)| is_hidden(key.borrow())),
+                GroupQuery::Page(_) | GroupQuery::Count(_) | GroupQuery::Changes(_) => {
+                    map.txns().keys_of(stalled).any(is_hidden)
+                }
+            }
+        })
+    }
+
+    fn check_locks(&self, replica: &Group, waits_for: impl Fn(&TtlMap, TxnId) -> bool) -> Forwarded<()> {
+        if self.outages.0.read().is_empty() {
+            return Ok(());
+        }
+        // A coordinator that is alive has aborted its transaction by then. The first requests that met the lock are
+        // still waiting, so they learn the cause too.
+        let patience = self.with_round_trips(self.request_timeout() / 2);
+        let stalled_ms = replica.now_ms().saturating_sub(patience.as_millis() as u64);
+        let map = replica.map().read();
+        for (id, participants) in map.txns().prepared_by(stalled_ms) {
+            let is_lost = |&&group: &&GroupId| group != replica.id() && self.outage_of(group) >= Some(patience / 2);
+            if let Some(&lost) = participants.iter().find(is_lost)
+                && waits_for(&map, id)
+            {
+                let detail = format!(
+                    "a key is locked by an undecided transaction that waits for group {lost}, which has no quorum"
+                );
+                return Err(Declined::Error(outage_error(lost, &detail)));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn outage_error(group: GroupId, problem: &str) -> Error {
+    let detail = format!("{problem}; GET /v1/cluster/groups/{group} (`quorate doctor`) names the nodes that it needs");
+    Error::not_applied(ErrorKind::NoLeader, detail).group(group).retry_after_ms(OUTAGE_RETRY_AFTER_MS)
+}
