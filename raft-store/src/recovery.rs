@@ -7,13 +7,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::pin::pin;
 
+use futures_util::TryStreamExt as _;
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 use openraft::vote::RaftLeaderId as _;
+use quorate_base::limits::REPLAY_BATCH_BYTES;
 use quorate_base::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
-use quorate_state::command::{BatchBuilder, Command, SkipVersions};
 use quorate_wal::{EntryId, SharedLog};
 use tokio::sync::oneshot;
 
@@ -106,20 +108,16 @@ pub async fn bootstrap(
     voters: &BTreeSet<NodeId>,
 ) -> io::Result<()> {
     let log_id = LogId { leader_id: LeaderId::new(0, node), index: 0 };
-    append_voters(log, group, log_id, voters).await
+    append_members(log, group, log_id, Membership::new_with_defaults(vec![voters.clone()], [])).await
 }
 
-async fn append_voters(
+async fn append_members(
     log: &SharedLog,
     group: GroupId,
     log_id: LogId,
-    voters: &BTreeSet<NodeId>,
+    members: Membership,
 ) -> io::Result<()> {
-    let payload = Payload::Membership(Membership::new_with_defaults(vec![voters.clone()], []));
-    append(log, group, log_id, payload).await
-}
-
-async fn append(log: &SharedLog, group: GroupId, log_id: LogId, payload: Payload) -> io::Result<()> {
+    let payload = Payload::Membership(members);
     let (sender, outcome) = oneshot::channel();
     let done = Box::new(move |result| drop(sender.send(result)));
     log.append(group, vec![to_stored(RaftEntry { log_id, payload })], done).await?;
@@ -160,36 +158,70 @@ pub async fn replica_end(
     Ok(Some(ReplicaEnd { last, written_ms: written.take(1).next() }))
 }
 
-/// Durably makes `node` the only voter of a closed replica's group, after the other voters are permanently
-/// lost. Everything in its log then counts as committed.
+/// Returns the newest voters in a closed replica, committed or not: one set, or two during joint consensus.
 ///
 /// # Errors
 /// If the log or the snapshot store has failed.
-pub async fn force_single_voter(
+pub async fn stored_voters(
     log: &SharedLog,
     snapshots: &SnapshotStore,
     group: GroupId,
-    node: NodeId,
-) -> io::Result<()> {
-    reconcile(log, snapshots, group).await?;
-    let Some(ReplicaEnd { last, .. }) = replica_end(log, snapshots, group).await? else { return Ok(()) };
-    if log.bounds(group)?.1.is_none_or(|logged| logged.index < last.index) {
-        // The snapshot extends beyond the log, so the log must restart after the snapshot.
-        log.purge(group, last).await?;
+) -> io::Result<Vec<BTreeSet<NodeId>>> {
+    let mut voters = Vec::new();
+    let mut next = 0;
+    if let Some(meta) = snapshots.current(group).as_ref().map(snapshot_meta).transpose()? {
+        voters.clone_from(meta.last_membership.membership().get_joint_config());
+        next = meta.last_log_id.map_or(0, |last| last.index + 1);
     }
-    let mut group_log = GroupLog::new(log, group);
-    let vote = group_log.read_vote().await?;
-    // Use a term in which no node has voted, as far as this replica knows.
-    let term = vote.map_or(0, |vote| vote.leader_id.term).max(last.term) + 1;
-    let leader_id = LeaderId::new(term, node);
-    group_log.save_vote(&Vote { leader_id, committed: false }).await?;
-    let log_id = LogId { leader_id, index: last.index + 1 };
-    append_voters(log, group, log_id, &BTreeSet::from([node])).await?;
-    // Clients may have seen versions from the lost entries, so skip ahead. The zero timestamps leave group
-    // time unchanged.
-    let mut skip = BatchBuilder::new();
-    skip.push(&Command::SkipVersions(SkipVersions));
-    append(log, group, LogId { index: log_id.index + 1, ..log_id }, Payload::Normal(skip.finish(0, 0))).await
+    let end = log.bounds(group)?.1.map_or(0, |last| last.index + 1);
+    let group_log = GroupLog::new(log, group);
+    let mut batches = pin!(group_log.read_batches(next, end, REPLAY_BATCH_BYTES));
+    while let Some(entries) = batches.try_next().await? {
+        for entry in entries {
+            if let Payload::Membership(members) = entry.payload {
+                voters.clone_from(members.get_joint_config());
+            }
+        }
+    }
+    Ok(voters)
+}
+
+/// Returns the term of a closed replica's vote, or 0 if it has none.
+///
+/// # Errors
+/// If the log has failed.
+pub async fn stored_term(log: &SharedLog, group: GroupId) -> io::Result<u64> {
+    Ok(GroupLog::new(log, group).read_vote().await?.map_or(0, |vote| vote.leader_id.term))
+}
+
+/// Durably gives a closed replica's group new members, after its majority is permanently lost. The term of `leader_id`
+/// must be higher than any that a survivor has seen. Only this replica can then be elected, which commits its entire
+/// log. A repeated call changes nothing.
+///
+/// # Errors
+/// If the log or the snapshot store has failed.
+pub async fn force_members(
+    log: &SharedLog,
+    snapshots: &SnapshotStore,
+    group: GroupId,
+    leader_id: LeaderId,
+    voters: &BTreeSet<NodeId>,
+    learners: &BTreeSet<NodeId>,
+) -> io::Result<()> {
+    let last = replica_end(log, snapshots, group).await?.map(|end| end.last);
+    if let Some(last) = last {
+        if last.term >= leader_id.term {
+            return Ok(());
+        }
+        if log.bounds(group)?.1.is_none_or(|logged| logged.index < last.index) {
+            // The snapshot extends beyond the log, so the log must restart after the snapshot.
+            log.purge(group, last).await?;
+        }
+    }
+    GroupLog::new(log, group).save_vote(&Vote { leader_id, committed: false }).await?;
+    let log_id = LogId { leader_id, index: last.map_or(0, |last| last.index + 1) };
+    append_members(log, group, log_id, Membership::new_with_defaults(vec![voters.clone()], learners.clone()))
+        .await
 }
 
 /// Frees the disk space of a closed replica, except its vote. The log is cleared first. A log that begins

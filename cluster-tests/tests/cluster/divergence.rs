@@ -9,7 +9,7 @@ use quorate_harness::{admin, wait};
 use quorate_test_resp::Value;
 
 use crate::support::{
-    FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, is_ready, quorate, redis, resp_address, set_eventually,
+    FAILOVER_MAX, HEALED_WITHIN, is_ready, quorate, recover, redis, resp_address, set_eventually,
     with_cluster,
 };
 
@@ -28,7 +28,7 @@ async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyh
         cluster.start(intact)?;
         assert_divergence_is_reported(cluster).await?;
 
-        force_new_quorum(cluster, intact).await?;
+        recover(cluster, &[intact]).await?;
         assert_eq!(
             redis(resp_address(cluster, intact)?, &["INCR token"]).await?,
             Value::Integer(INCREMENTS + 1)

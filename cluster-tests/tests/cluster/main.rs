@@ -10,6 +10,7 @@ mod demo;
 mod divergence;
 mod expiry;
 mod failover;
+mod lost_groups;
 mod manual_placement;
 mod membership;
 mod nemesis;

@@ -9,7 +9,7 @@ use quorate_harness::cluster::Options;
 use quorate_harness::{admin, wait};
 use serde_json::{Value, json};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, get, set, set_eventually, with_cluster};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, get, recover, set, set_eventually, with_cluster};
 
 /// Maximum time for a node to detect that it has lost the quorum.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
@@ -102,7 +102,7 @@ async fn surviving_node_forms_a_new_cluster() -> anyhow::Result<()> {
         }
         cluster.kill(3)?;
         let lost_version = set_eventually(cluster.http(1)?, "key:0", "lost").await?;
-        force_new_quorum(cluster, 3).await?;
+        recover(cluster, &[3]).await?;
         for key in &keys {
             let seen = get(last, key, Consistency::Linearizable).await?;
             assert_eq!(seen.map(|seen| seen.value).as_deref(), Some("kept"), "{key}");
@@ -135,9 +135,9 @@ async fn lost_group_restarts_empty_and_new_nodes_restore_replication() -> anyhow
         for key in &keys {
             newest = newest.max(set_eventually(cluster.http(1)?, key, "before").await?);
         }
-        let report = force_new_quorum(cluster, 3).await?;
-        let lost: Vec<&str> = report.lines().filter(|line| line.contains("restart empty")).collect();
-        assert_eq!(lost, ["Group 4 will restart empty: this node has no replica."]);
+        let report = recover(cluster, &[3]).await?;
+        let lost: Vec<&str> = report.lines().filter(|line| line.contains("restarts empty")).collect();
+        assert!(lost.len() == 1 && lost[0].starts_with("Group 4 "), "{report}");
         let last = cluster.http(3)?;
         for key in &keys {
             assert!(set_eventually(last, key, "after").await? > newest, "{key} reused an old version");
@@ -146,7 +146,7 @@ async fn lost_group_restarts_empty_and_new_nodes_restore_replication() -> anyhow
         wait::until("every group has three voters", HEALED_WITHIN, async || {
             let groups = admin::cluster(last).await.ok()?.groups;
             let ids = groups.iter().map(|group| group.id);
-            (ids.eq([0, 1, 2, 3, 5]) && groups.iter().all(|group| group.voters == voters)).then_some(())
+            (ids.eq(0..=4) && groups.iter().all(|group| group.voters == voters)).then_some(())
         })
         .await?;
         admin::all_converged(cluster, &voters).await

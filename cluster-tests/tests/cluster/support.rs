@@ -100,14 +100,34 @@ pub(crate) async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow:
     Ok((code, stdout))
 }
 
-/// Kills all nodes and restarts one as a single-node cluster. Returns the output of `quorate repair`.
-pub(crate) async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<String> {
+/// Follows the runbook after all other nodes are lost. Returns the plan once the survivors are ready.
+pub(crate) async fn recover(cluster: &mut Cluster, survivors: &[u64]) -> anyhow::Result<String> {
     cluster.kill_all()?;
-    let dir = cluster.data_dir(node).display().to_string();
-    let repair = ["repair", "--data-dir", &dir, "--force-new-quorum", "--yes"];
-    let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
-    assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
-    cluster.restart(node).await.map(|()| stdout)
+    let lost: Vec<String> =
+        cluster.ids().iter().filter(|id| !survivors.contains(id)).map(u64::to_string).collect();
+    let lost = lost.join(",");
+    let repair = async |node: u64, arguments: &[&str]| {
+        let dir = cluster.data_dir(node).display().to_string();
+        let (code, stdout, stderr) =
+            run(binary::quorate()?, &[&["repair", "--data-dir", &dir], arguments].concat()).await?;
+        ensure!(code == 0, "{code}: {stdout}{stderr}");
+        Ok(stdout)
+    };
+    let reports: Vec<String> =
+        survivors.iter().map(|node| format!("{}/{node}.json", cluster.dir().display())).collect();
+    let mut arguments = vec!["--yes", "--lost-nodes", &lost, "--recover"];
+    for (&node, report) in survivors.iter().zip(&reports) {
+        repair(node, &["--report", report]).await?;
+        arguments.push(report);
+    }
+    let mut plan = String::new();
+    for &node in survivors {
+        plan = repair(node, &arguments).await?;
+    }
+    for &node in survivors {
+        cluster.start(node)?;
+    }
+    cluster.ready().await.map(|()| plan)
 }
 
 /// Returns the address of a node's standalone RESP port.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_common::health::FailureTolerance;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Event;
 use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, Result};
+use quorate_common::health::FailureTolerance;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_state::map::{Position, SlotSpan};
@@ -32,6 +32,10 @@ pub(crate) enum AdminRequest {
     Digests {
         group: GroupId,
         id: u64,
+    },
+    /// Returns a group's `OpenState` from its leader.
+    OpenState {
+        group: GroupId,
     },
     Addresses(AddressReport),
     Reads {

@@ -38,6 +38,7 @@ use crate::operations::Operations;
 use crate::quotas::Quotas;
 use crate::rebalance::Rebalancer;
 use crate::reconcile::Reconciler;
+use crate::recovery::finish::open_state_at_leader;
 use crate::sentinel::Sentinel;
 use crate::settings::Settings;
 
@@ -185,6 +186,9 @@ impl ControlPlane {
                 json_response(&())
             }
             AdminRequest::Digests { group, id } => json_response(&self.storage.replica(group)?.digests(id)),
+            AdminRequest::OpenState { group } => {
+                json_response(&open_state_at_leader(&self.storage, group).await?)
+            }
             AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
             AdminRequest::Reads { group, report } => {
                 self.storage.replica(group)?.quotas().record_remote_reads(report);

@@ -172,6 +172,12 @@ pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two of those polls, however often the metadata and the peers change.
 pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
+/// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power loss causes one.
+pub const UNKNOWN_SKIPS_MAX: usize = 16;
+
+/// The longest part of a key that the plan of a recovery shows, in characters.
+pub const REPORTED_KEY_CHARS_MAX: usize = 256;
+
 /// How often one node judges the health of the cluster, to report its changes as events.
 pub const VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -28,7 +28,6 @@ use crate::migration::Migration;
 use crate::operations::Operations;
 use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 use crate::rebalance::Rebalancer;
-use crate::recovery::forced_start::finish_forced_recovery;
 
 pub(crate) struct Reconciler {
     pub(crate) storage: Arc<Storage>,
@@ -66,13 +65,10 @@ impl Reconciler {
             self.addresses.learn_addresses(metadata);
             self.addresses.forget_removed(metadata);
             self.migration.initialize_new_groups(metadata).await;
-            // After quorum loss, forced recovery assigns the slots instead.
-            if !metadata.has_lost_quorum && self.storage.cluster_id().as_ref() == Some(&metadata.cluster_id) {
-                self.assign_slots(metadata).await;
-                self.migration.correct_table(metadata).await;
-                self.membership.correct_replicas(metadata).await;
-                self.membership.remove_abandoned_learners(metadata).await;
-            }
+            self.assign_slots(metadata).await;
+            self.migration.correct_table(metadata).await;
+            self.membership.correct_replicas(metadata).await;
+            self.membership.remove_abandoned_learners(metadata).await;
             self.replica_gc.retire_removed(metadata).await;
             self.set_ttl_policies(metadata).await;
         }
@@ -122,11 +118,9 @@ impl Reconciler {
         .await;
     }
 
-    /// The meta leader's duties: writing the initial metadata, completing forced recovery and updating the
-    /// meta group's membership.
+    /// The meta leader's duties: writing the initial metadata, and updating the meta group's membership.
     async fn lead_cluster(&self, meta: &Arc<Group>) -> Result<()> {
         let Some(metadata) = self.metadata.get() else { return self.bootstrap.write_first_metadata().await };
-        finish_forced_recovery(&self.storage, &self.metadata, &metadata).await?;
         self.reconcile_meta_membership(meta, &metadata).await;
         Ok(())
     }

@@ -32,7 +32,8 @@ use crate::control_plane::ControlPlane;
 use crate::limits::client_memory_max;
 use crate::membership::own_address::announced;
 use crate::peer_server::PeerHandler;
-use crate::recovery::lost_wal::open_log;
+use crate::recovery::finish::finish_recovery;
+use crate::recovery::lost_wal::{boot_id, open_log};
 use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
 
@@ -58,6 +59,11 @@ impl ClusterNode {
     ) -> anyhow::Result<Self> {
         count_panics();
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
+        anyhow::ensure!(
+            identity.identity.recovery.as_ref().is_none_or(|recovery| recovery.is_applied),
+            "`quorate repair --recover` was interrupted in {}; run the same command again",
+            config.data_dir.display()
+        );
         let in_cluster = identity.identity.cluster.is_some();
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let (node, listen, heartbeat_interval) =
@@ -142,6 +148,7 @@ impl ControlPlane {
             self.metadata.clone().follow(learn_users, move |metadata| settings.apply(&metadata.config));
         self.spawn("cluster metadata", follow);
         self.spawn("replica reconciliation", self.reconciler.clone().run());
+        self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
         self.spawn("peer discovery", self.addresses.clone().run());
@@ -175,12 +182,6 @@ impl ControlPlane {
         let task = self.storage.transport.task_monitor().essential(name, task.boxed());
         self.tasks.lock().push(task::spawn(task).abort_handle());
     }
-}
-
-/// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
-fn boot_id() -> u64 {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
 }
 
 pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {

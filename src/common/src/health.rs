@@ -50,7 +50,10 @@ pub struct FailureTolerance {
 impl FailureTolerance {
     /// Returns the tolerance of something that needs all these parts.
     pub fn of_all(parts: impl IntoIterator<Item = Self>) -> Self {
-        let least = |one: Self, other: Self| Self { nodes: one.nodes.min(other.nodes), zones: one.zones.min(other.zones) };
+        let least = |one: Self, other: Self| Self {
+            nodes: one.nodes.min(other.nodes),
+            zones: one.zones.min(other.zones),
+        };
         parts.into_iter().reduce(least).unwrap_or_default()
     }
 
@@ -118,7 +121,13 @@ impl GroupHealth {
                 .summary
                 .leader
                 .map_or("no leader".to_owned(), |_| format!("{count}, which is no quorum"));
-            return Self { state: HealthState::Unavailable, reason, essential: voters.clone(), caught_up, ..Self::default() };
+            return Self {
+                state: HealthState::Unavailable,
+                reason,
+                essential: voters.clone(),
+                caught_up,
+                ..Self::default()
+            };
         }
         let essential: Vec<NodeId> =
             caught_up.iter().copied().filter(|&node| !has_quorum_without(Some(node))).collect();

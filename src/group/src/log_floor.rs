@@ -24,9 +24,12 @@ use crate::GroupDeps;
 /// Floors are ordered as Raft orders logs: by the leader of the last entry, then by its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogFloor {
-    term: u64,
-    node: NodeId,
-    index: u64,
+    /// The term of the last entry.
+    pub term: u64,
+    /// The leader that appended it.
+    pub node: NodeId,
+    /// Its index.
+    pub index: u64,
 }
 
 impl From<LogId> for LogFloor {

@@ -111,7 +111,11 @@ impl Status {
     }
 
     fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
-        let leader = if self.leadership.is_outdated(metrics) { self.inbound.newest_leader()? } else { led_by(metrics)? };
+        let leader = if self.leadership.is_outdated(metrics) {
+            self.inbound.newest_leader()?
+        } else {
+            led_by(metrics)?
+        };
         let silent = if leader == self.node {
             let age = self.quorum_ack_age(metrics)?;
             let has_lapsed =

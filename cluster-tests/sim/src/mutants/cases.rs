@@ -23,7 +23,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
 }
 
 /// The mutants that the simulated workloads do not aim at. `.ci/full` runs a scripted test for each.
-pub(super) const NOT_SIMULATED: [Mutant; 8] = [
+pub(super) const NOT_SIMULATED: [Mutant; 10] = [
     Mutant::TrustDryRuns,
     Mutant::DeliverOnArrival,
     Mutant::SkipSuspectedNode,
@@ -32,6 +32,8 @@ pub(super) const NOT_SIMULATED: [Mutant; 8] = [
     Mutant::SnapshotOmitsQueries,
     Mutant::CommitAfterAbort,
     Mutant::BackupSkipsQuery,
+    Mutant::RecoverFromLaggard,
+    Mutant::AcceptLostNode,
 ];
 
 /// One case for each of the other mutants.

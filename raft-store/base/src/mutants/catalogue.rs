@@ -189,6 +189,10 @@ catalogue! {
         "a backup includes a prepared transaction that its coordinator can still abort",
     77 ForwardTwice "forward-twice"
         "a node submits a cross-group write again after its coordinator has failed, without fencing it",
+    78 RecoverFromLaggard "recover-from-laggard"
+        "a group that has lost its quorum is recovered from its least advanced surviving replica",
+    79 AcceptLostNode "accept-lost-node"
+        "a recovered cluster accepts the connections of a node that was declared lost",
 }
 
 impl Mutant {

@@ -19,7 +19,8 @@ const LOST_MAX: u64 = 1 << 32;
 pub struct SkipVersions;
 
 impl SkipVersions {
-    pub(crate) fn after(version: u64) -> u64 {
+    /// Returns the version at which a skip from `version` resumes.
+    pub fn after(version: u64) -> u64 {
         (version + LOST_MAX).next_multiple_of(STEP)
     }
 

@@ -104,6 +104,7 @@ pub(crate) use usage::UsageByNamespace;
 pub use watch::keyspace_events::{EventClass, KeyEvent, KeyEvents};
 pub use watch::{ChangeFeed, ChangeKind, ChangeRecord, RemovalCause};
 
+use crate::command::TxnId;
 pub use crate::key_hash::KeyRef;
 pub(crate) use crate::key_hash::{KeyHash, KeyLocation};
 use crate::reply_budget::ReplyBudget;
@@ -338,6 +339,11 @@ impl TtlMap {
     /// Returns whether slots are migrating to or from this group.
     pub fn is_migrating(&self) -> bool {
         self.txns.outgoing_slots().next().is_some() || self.incoming.slots().is_some()
+    }
+
+    /// Returns the migration whose keys are staged here, and its slots.
+    pub fn incoming_slots(&self) -> Option<(TxnId, &SlotSet)> {
+        self.incoming.id().zip(self.incoming.slots())
     }
 
     /// Returns whether the group has any transaction state: prepared transactions, decision records or staged

@@ -199,10 +199,12 @@ fn zones(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("zones");
     for &zone in zones.iter().filter(|_| zones.len() > 1) {
         let is_in_zone = |id: &&NodeId| cluster.nodes.iter().any(|node| node.id == **id && node.zone == zone);
-        let needs_zone = |group: &&GroupSummary| 2 * group.voters.iter().filter(is_in_zone).count() >= group.voters.len();
+        let needs_zone =
+            |group: &&GroupSummary| 2 * group.voters.iter().filter(is_in_zone).count() >= group.voters.len();
         let groups: Vec<_> = cluster.groups.iter().filter(needs_zone).map(|group| group.id).collect();
         if !groups.is_empty() {
-            let detail = format!("zone {zone:?} has at least half of the voters of {}", named("group", &groups));
+            let detail =
+                format!("zone {zone:?} has at least half of the voters of {}", named("group", &groups));
             let hint = "add or replace nodes until there are three zones of about equal size";
             check.problem(detail, needing_quorum(cluster, hint));
         }

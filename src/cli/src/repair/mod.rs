@@ -1,35 +1,37 @@
 //! `quorate repair`: offline recovery from a corrupt log, from a command or key that crashes every replica,
-//! or from the loss of a majority of nodes. It works on the data directory of a stopped node.
+//! or from the loss of a quorum. It works on the data directory of a stopped node.
 //!
 //! A node that has lost its log is replaced, never repaired, because it may have forgotten votes and
 //! acknowledged entries. This command moves its data directory aside, then prints the commands that remove
 //! the node from the cluster and add a new one.
 
 mod poison_removal;
+mod quorum_loss;
 
 use std::path::PathBuf;
 
-use quorate_base::GroupId;
+use quorate_base::{GroupId, NodeId};
 use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::output::{Output, confirm_unless};
-use quorate_cli_base::text_format::Table;
 use quorate_cluster::recovery::OfflineNode;
-use quorate_cluster::recovery::force_new_cluster::Survivor;
 use quorate_cluster::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
-use quorate_util::clock::wall_ms;
-use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RepairArgs {
-    /// Data directory of the node that does not start
+    /// Data directory of a stopped node
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// After the permanent loss of a majority, make this node a new single-node cluster. Data that only the
-    /// other nodes had is lost
-    #[arg(long, group = "action")]
-    force_new_quorum: bool,
+    /// After the permanent loss of a quorum, describe this node's replicas in a file. Run this on every surviving node
+    #[arg(long, group = "action", value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Recover the groups that have lost their quorum, given the reports of all surviving nodes. Run this on each of them
+    #[arg(long, group = "action", value_name = "REPORT", num_args = 1.., requires = "lost_nodes")]
+    recover: Vec<PathBuf>,
+    /// The nodes that can never start again, separated by commas
+    #[arg(long, value_name = "IDS", value_delimiter = ',', requires = "recover")]
+    lost_nodes: Vec<NodeId>,
     /// Apply a group's log in memory and print each command first, to find the one that stops the node. Changes nothing
     #[arg(long, group = "action", value_name = "GROUP")]
     replay: Option<GroupId>,
@@ -46,8 +48,11 @@ pub(crate) struct RepairArgs {
 
 /// Examines the data directory and, if the node's log is lost, moves the directory aside.
 pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
-    if args.force_new_quorum {
-        return crate::block_on(force_new_quorum(args, output));
+    if let Some(file) = &args.report {
+        return crate::block_on(quorum_loss::report(args, file, output));
+    }
+    if !args.recover.is_empty() {
+        return crate::block_on(quorum_loss::recover(args, output));
     }
     if let Some(group) = args.replay {
         return crate::block_on(poison_removal::replay(args, group, output));
@@ -89,54 +94,6 @@ async fn report_intact_log(args: &RepairArgs, mut output: Output) -> Result<(), 
         node.close().await.map_err(failed)?;
     }
     Ok(output.result(&text, &json!({ "log_intact": true, "corrupt_snapshots": corrupt }))?)
-}
-
-/// Shows the state of the node's replicas, and converts the node into a new single-node cluster.
-async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
-    let survivor = Survivor::open(&args.data_dir).await.map_err(failed)?;
-    let node = survivor.node();
-    let lost = render_lost(survivor.lost_groups().await);
-    let replica = |(group, end): &(GroupId, ReplicaEnd)| json!({ "group": group, "term": end.last.term, "index": end.last.index, "written_ms": end.written_ms });
-    let replicas: Vec<_> = survivor.groups.iter().map(replica).collect();
-    let text = render(&survivor.groups, wall_ms()) + &lost;
-    output.result(&text, &json!({ "replicas": replicas, "message": lost }))?;
-    let plan = format!(
-        "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that \
-         restart empty. If another surviving node has newer entries, use its data directory instead. \
-         Node {node} becomes a new single-node cluster, and no node of the old cluster can return: \
-         they must join as new nodes, with empty data directories and new ids."
-    );
-    confirm_unless(args.yes, &plan)?;
-    let cluster_id = survivor.force_new_cluster(&args.data_dir).await.map_err(failed)?;
-    let text = format!(
-        "Node {node} is cluster {cluster_id} now. Start it as before, then start other nodes with new ids, \
-         empty data directories, and its peer address in --seeds."
-    );
-    Ok(output.result(&text, &json!({ "node": node, "cluster_id": cluster_id, "message": text }))?)
-}
-
-fn render(groups: &[(GroupId, ReplicaEnd)], now_ms: u64) -> String {
-    let mut table = Table::new(&["GROUP", "TERM", "LAST ENTRY", "LAST WRITE"]);
-    for (group, ReplicaEnd { last, written_ms }) in groups {
-        let ago = |written_ms: u64| format!("{} s ago", now_ms.saturating_sub(written_ms) / 1000);
-        let written = written_ms.map_or_else(|| "-".to_owned(), ago);
-        table.row(vec![group.to_string(), last.term.to_string(), last.index.to_string(), written]);
-    }
-    table.render()
-}
-
-fn render_lost(lost: anyhow::Result<Vec<(GroupId, String)>>) -> String {
-    match lost {
-        Ok(lost) if lost.is_empty() => "No group will restart empty.".to_owned(),
-        Ok(lost) => {
-            let line =
-                |(group, reason): &(GroupId, String)| format!("Group {group} will restart empty: {reason}.");
-            lost.iter().map(line).collect::<Vec<_>>().join("\n")
-        }
-        Err(error) => {
-            format!("Every group that is not listed above will restart empty. Cannot list them: {error:#}.")
-        }
-    }
 }
 
 fn failed(error: anyhow::Error) -> Failure {

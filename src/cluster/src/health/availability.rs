@@ -76,7 +76,9 @@ impl Availability {
     /// Returns whether this node can serve the keys of some group now.
     pub(crate) fn serves_any_group(&self) -> bool {
         let Some(metadata) = self.metadata.get() else { return false };
-        self.storage.data_groups().any(|group| group.status().is_available() && metadata.has_slots(group.id()))
+        self.storage
+            .data_groups()
+            .any(|group| group.status().is_available() && metadata.has_slots(group.id()))
             || self.latest.lock().serves_remote_group
     }
 
@@ -129,8 +131,11 @@ impl Availability {
                 None => Survey { unavailable_for: Some(Duration::ZERO), ..Survey::default() },
             };
             survey.continue_from(&self.latest.lock(), elapsed);
-            self.router.set_outages(survey.outages.iter().map(|(&group, outage)| (group, outage.duration)).collect());
-            let interval = if survey.outages.is_empty() { LEADERS_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
+            self.router.set_outages(
+                survey.outages.iter().map(|(&group, outage)| (group, outage.duration)).collect(),
+            );
+            let interval =
+                if survey.outages.is_empty() { LEADERS_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
             *self.latest.lock() = survey;
             sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
             tokio::select! {
@@ -142,10 +147,12 @@ impl Availability {
     }
 
     async fn poll(&self, metadata: &ClusterMetadata) -> Survey {
-        let has_peer_with_space = self.storage.is_disk_full() && !self.admin.nodes_with_free_space().await.is_empty();
+        let has_peer_with_space =
+            self.storage.is_disk_full() && !self.admin.nodes_with_free_space().await.is_empty();
         let nodes = metadata.nodes.keys().filter(|&&node| self.storage.is_alive(node));
         let responses = self.admin.query_led_groups(nodes).await;
-        let mut survey = Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
+        let mut survey =
+            Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
         let mut tolerances = Vec::new();
         for group in [META_GROUP].into_iter().chain(metadata.groups.keys().copied()) {
             let led = leader_of(group, &responses).map(|(_, led)| led).filter(|led| !led.lacks_quorum);
@@ -160,7 +167,10 @@ impl Availability {
                 let voters = replica.map(|replica| replica.status().voters());
                 let voters = voters.or_else(|| metadata.groups.get(&group).cloned()).unwrap_or_default();
                 let up = voters.iter().filter(|&&node| self.storage.is_alive(node)).count();
-                survey.outages.insert(group, Outage { duration: Duration::ZERO, is_majority_up: 2 * up > voters.len() });
+                survey.outages.insert(
+                    group,
+                    Outage { duration: Duration::ZERO, is_majority_up: 2 * up > voters.len() },
+                );
                 continue;
             }
             if metadata.has_slots(group) {
@@ -178,7 +188,9 @@ impl Availability {
     fn cache_leader(&self, group: GroupId, responses: &BTreeMap<NodeId, Vec<LedGroup>>) {
         let leader = leader_of(group, responses).map(|(leader, _)| leader);
         // A cached leader stays until it or its successor reports otherwise.
-        if leader.is_some() || self.router.known_leader(group).is_some_and(|known| responses.contains_key(&known)) {
+        if leader.is_some()
+            || self.router.known_leader(group).is_some_and(|known| responses.contains_key(&known))
+        {
             self.router.cache_leader(group, leader);
         }
     }

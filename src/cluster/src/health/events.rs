@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tokio::time::sleep;
-use futures_util::stream::FuturesUnordered;
 use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::{GroupId, NodeId};
@@ -23,10 +22,11 @@ use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_util::clock::wall_ms;
+use tokio::time::sleep;
 
-use crate::health::status::Status;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::health::status::Status;
 use crate::limits::{EVENTS_INTERVAL, EVENTS_KEPT_MAX, VERDICT_INTERVAL, VIEW_TIMEOUT};
 
 /// The node that reports the beginning and the end of a fact.
@@ -89,7 +89,9 @@ impl Events {
     async fn publish(&self, events: Vec<Event>) {
         if !events.is_empty() {
             self.record(events.clone());
-            self.admin.call_nodes::<()>(self.running_peers(), &AdminRequest::AddEvents { events }, VIEW_TIMEOUT).await;
+            self.admin
+                .call_nodes::<()>(self.running_peers(), &AdminRequest::AddEvents { events }, VIEW_TIMEOUT)
+                .await;
         }
     }
 
@@ -110,7 +112,8 @@ impl Events {
         let mut before: Option<Facts> = None;
         loop {
             let replicas = self.storage.replicas.all();
-            let mut roles: FuturesUnordered<_> = replicas.iter().map(|group| group.status().role_changed()).collect();
+            let mut roles: FuturesUnordered<_> =
+                replicas.iter().map(|group| group.status().role_changed()).collect();
             tokio::select! {
                 _ = changed.changed() => {}
                 Some(()) = roles.next() => {}

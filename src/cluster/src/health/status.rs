@@ -113,7 +113,8 @@ impl Status {
         let led: Vec<GroupView> = led.map(|group| self.judged(group.status().view(false))).collect();
         health_metrics::groups(&led, &mut scrape);
         let FailureTolerance { nodes, zones } = self.availability.failure_tolerance();
-        let help = "Further nodes or zones that may fail without stopping any group, as this node sees the cluster.";
+        let help =
+            "Further nodes or zones that may fail without stopping any group, as this node sees the cluster.";
         scrape.gauge("quorate_failure_tolerance", help).by("domain", [("node", nodes), ("zone", zones)]);
         let help =
             "1 if automatic rebalancing is paused, so that the replicas of a dead node are not replaced.";
@@ -312,7 +313,9 @@ impl Status {
             .groups
             .iter()
             .filter(|(group, nodes)| {
-                lacks_replicas(nodes, metadata.voters_target(**group)) && metadata.has_slots(**group) && !self.requests.router.is_down(**group)
+                lacks_replicas(nodes, metadata.voters_target(**group))
+                    && metadata.has_slots(**group)
+                    && !self.requests.router.is_down(**group)
             })
             .map(|(&group, _)| group)
             .collect();
@@ -390,7 +393,11 @@ impl Status {
             caught_up,
             slots,
             check("repair", (!repairs.is_empty()).then(|| repairs.join("; ")), "nothing to repair"),
-            check("disk", disk.err(), if self.storage.is_disk_full() { "full, and no other node has space" } else { "writable" }),
+            check(
+                "disk",
+                disk.err(),
+                if self.storage.is_disk_full() { "full, and no other node has space" } else { "writable" },
+            ),
             check("tasks", tasks, "all running"),
             check("drain", self.storage.is_draining().then(|| "the node is stopping".into()), "not stopping"),
         ];

@@ -13,6 +13,7 @@ use std::{fs, io};
 use anyhow::{Context as _, ensure};
 use quorate_base::NodeId;
 use quorate_node::storage::identity::IdentityFile;
+use quorate_util::random;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 use rustix::io::Errno;
 
@@ -39,6 +40,12 @@ pub struct LostNode {
     pub peers: BTreeMap<NodeId, String>,
     /// The corruption found in the node's log.
     pub lost: LostLog,
+}
+
+/// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
+pub(crate) fn boot_id() -> u64 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
 }
 
 /// Opens a data directory's log with `open`. Fails with [`LostLog`] if the log is corrupt, or is missing
@@ -71,7 +78,9 @@ pub fn examine(data_dir: &Path) -> anyhow::Result<Option<LostNode>> {
     let identity =
         identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
     let Some(cluster) = identity.cluster else { return Ok(None) };
-    match open_log(data_dir, true, |dir| SharedLog::open(dir, WalOptions::default())) {
+    match open_log(data_dir, true, |dir| {
+        SharedLog::open(dir, WalOptions { boot_id: boot_id(), ..WalOptions::default() })
+    }) {
         Ok(log) => log.close().map(|()| None).context("closing the log"),
         Err(error) => {
             let lost = as_lost_log(error, data_dir)?;

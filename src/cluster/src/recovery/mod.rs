@@ -1,14 +1,20 @@
 //! Inspects and repairs the data directory of a stopped node. `quorate_group::ManualRepairs` describes how the node applies the
 //! repairs when it starts.
+//!
+//! A lost quorum is recovered in four steps (`docs/decisions/quorum-loss.md`). Each survivor writes a [`report`], derives
+//! the same [`plan`] from all reports, and applies its part. Once the nodes run again, one of them finishes the recovery.
 
-pub mod force_new_cluster;
-pub(crate) mod forced_start;
+mod apply;
+pub(crate) mod finish;
 pub mod lost_wal;
+pub mod plan;
+pub mod report;
+mod settlement;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use lost_wal::open_log;
+use lost_wal::{boot_id, open_log};
 use quorate_base::{GroupId, blocking};
 use quorate_group::{RemovedKey, SkippedCommand, inspect_snapshot};
 use quorate_node::metadata::META_GROUP;
@@ -46,8 +52,9 @@ impl OfflineNode {
             identity.node
         );
         let (log_of, snapshots_of) = (data_dir.to_owned(), data_dir.join("snapshots"));
-        let log =
-            blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, WalOptions::default())));
+        // With another boot id, the log would assume that a power loss has taken its unsynced entries.
+        let options = WalOptions { boot_id: boot_id(), ..WalOptions::default() };
+        let log = blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, options)));
         let log = log.await??;
         let snapshots = blocking::run(move || SnapshotStore::open(snapshots_of)).await??;
         Ok(Self { data_dir: data_dir.to_owned(), identity, log, snapshots })

@@ -22,7 +22,7 @@ use crate::ClusterNode;
 /// A timeout that only a failing test reaches.
 pub(super) const LONG: Duration = Duration::from_secs(30);
 /// How often a condition is polled.
-const POLL: Duration = Duration::from_millis(5);
+pub(super) const POLL: Duration = Duration::from_millis(5);
 /// How often to try starting a cluster, since another process may take one of its ports.
 const ATTEMPTS: usize = 5;
 

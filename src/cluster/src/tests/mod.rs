@@ -22,6 +22,7 @@ mod migration;
 mod multi_group;
 mod operate;
 mod pipeline_order;
+mod quorum_loss;
 mod read_through;
 mod rebalance;
 mod rejoin;

@@ -64,7 +64,17 @@ impl Leadership {
         transport: Transport,
     ) -> Self {
         let raft_state = raft.metrics();
-        Self { raft, applied, progress, map, recovery, divergence: Arc::default(), transport, newest_term: Arc::default(), raft_state }
+        Self {
+            raft,
+            applied,
+            progress,
+            map,
+            recovery,
+            divergence: Arc::default(),
+            transport,
+            newest_term: Arc::default(),
+            raft_state,
+        }
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -90,7 +100,9 @@ impl Leadership {
     /// deposed yet. Unlike `Raft::as_leader`, this does not copy the handle, since every request calls it. It
     /// also does not rely on the vote alone (see [`led_by`]).
     pub(crate) fn current(&self) -> Result<LeaderId, NotLeader> {
-        self.with_metrics(|metrics| if self.is_outdated(metrics) { Err(NotLeader(None)) } else { own_leadership(metrics) })
+        self.with_metrics(|metrics| {
+            if self.is_outdated(metrics) { Err(NotLeader(None)) } else { own_leadership(metrics) }
+        })
     }
 
     pub(crate) fn record_leader(&self, leader: LeaderId) {

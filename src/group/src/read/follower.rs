@@ -112,6 +112,7 @@ impl Reads {
     /// its vote for a new leader, or has still not applied the index for which an earlier read waited in vain.
     pub fn is_lagging(&self) -> bool {
         let missed = self.missed_read_index.load(Ordering::Relaxed);
-        self.leadership.progress.index().is_none_or(|applied| applied < missed) || self.leadership.with_metrics(|metrics| self.leadership.is_outdated(metrics))
+        self.leadership.progress.index().is_none_or(|applied| applied < missed)
+            || self.leadership.with_metrics(|metrics| self.leadership.is_outdated(metrics))
     }
 }

@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use quorate_base::NodeId;
+use quorate_base::{NodeId, mutant};
 
 use super::Lane;
 
@@ -47,7 +47,7 @@ impl From<TryGetError> for HandshakeError {
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
 pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), HandshakeError> {
-    if ours != 0 && theirs != 0 && ours != theirs {
+    if ours != 0 && theirs != 0 && ours != theirs && !mutant!(AcceptLostNode) {
         return Err(HandshakeError::Cluster { theirs, ours });
     }
     Ok(())

@@ -179,6 +179,10 @@ impl MetadataStore {
             {
                 seen = entry.version;
                 match parse::<ClusterMetadata>(&entry) {
+                    // It predates a recovery. Without metadata the node serves nothing, so no client can use a
+                    // slot that still has two owners.
+                    Ok(metadata) if self.storage.cluster_id().is_some_and(|id| id != metadata.cluster_id) => {
+                    }
                     Ok(metadata) => {
                         on_metadata(&metadata);
                         self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());

@@ -10,13 +10,13 @@ pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_common::health::GroupHealth;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
 use quorate_common::config::online::Overrides;
 use quorate_common::error::Result;
+use quorate_common::health::GroupHealth;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{SlotSet, TtlPolicies};
@@ -117,9 +117,9 @@ pub struct ClusterMetadata {
     pub slot_epochs: BTreeMap<GroupId, u64>,
     /// The ids of removed groups, which are never reused.
     pub removed_groups: BTreeSet<GroupId>,
-    /// Whether slot ownership must still be repaired after a forced recovery from quorum loss.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_lost_quorum: bool,
+    /// The version to which the latest recovery from a lost quorum has advanced its groups, or 0.
+    #[serde(default)]
+    pub version_floor: u64,
     /// The ids of the namespaces that have a name.
     pub namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any. A named namespace always has an entry.
@@ -195,7 +195,7 @@ impl BootstrapPlan {
             slots: slots.ranges().to_vec(),
             slot_epochs: (1..=self.groups).map(|group| (group, 1)).collect(),
             removed_groups: BTreeSet::new(),
-            has_lost_quorum: false,
+            version_floor: 0,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
             namespaces_created: 0,
@@ -522,38 +522,6 @@ impl ClusterMetadata {
             self.record(operation.clone());
         }
         is_free
-    }
-
-    /// Makes `node` the only node, under a new cluster id. Groups that it has no replica of are replaced by
-    /// new, empty groups. Returns the ids of the lost groups.
-    pub fn force_single_node(
-        &mut self,
-        node: NodeId,
-        cluster_id: &str,
-        local_groups: &BTreeSet<GroupId>,
-    ) -> Vec<GroupId> {
-        cluster_id.clone_into(&mut self.cluster_id);
-        self.has_lost_quorum = true;
-        self.removed.extend(self.nodes.keys().copied().filter(|other| *other != node));
-        self.nodes.retain(|other, _| *other == node);
-        self.drained.clear();
-        self.manual_voters.clear();
-        for operation in self.operations.iter_mut().filter(|known| known.state == OperationState::Running) {
-            operation.state = OperationState::Failed;
-        }
-        let lost: Vec<GroupId> =
-            self.groups.keys().copied().filter(|group| !local_groups.contains(group)).collect();
-        for group in &lost {
-            let slots = self.table().slots_of(*group);
-            self.forget_group(*group);
-            if let Some(new) = self.add_group(node) {
-                self.set_owner(new, &slots);
-            }
-        }
-        self.groups.values_mut().for_each(|nodes| *nodes = BTreeSet::from([node]));
-        // The surviving replicas may be older than the recorded epochs.
-        self.slot_epochs.values_mut().for_each(|epoch| *epoch = 0);
-        lost
     }
 
     /// Returns whether the admin operation with this id is recorded and has not finished.

@@ -255,7 +255,8 @@ impl Requests {
         results: &mut WriteResults,
         deadline: Instant,
     ) -> Option<usize> {
-        let needs_group = |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
+        let needs_group =
+            |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
         let is_down = error.group.is_some_and(|group| self.router.is_down(group));
         match error.kind {
             _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
@@ -281,7 +282,8 @@ impl Requests {
             // Only the commands that store data in the full group fail. The others are sent again.
             ErrorKind::QuotaExceeded => {
                 let has_failed = |index: &usize| matches!(&results[*index], Some(Err(own)) if *own == error);
-                let needs_memory = |&index: &usize| writes[index].growth() == Growth::Data && needs_group(&writes[index]);
+                let needs_memory =
+                    |&index: &usize| writes[index].growth() == Growth::Data && needs_group(&writes[index]);
                 let (causes, others): (Vec<usize>, Vec<usize>) =
                     segment.filter(has_failed).partition(needs_memory);
                 let smaller = if causes.is_empty() {

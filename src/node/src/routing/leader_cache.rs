@@ -13,7 +13,6 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_net::transport::{CallError, Health, Lane, Service};
-use tokio::sync::Notify;
 
 use super::Router;
 
@@ -120,6 +119,4 @@ impl Router {
             }
         }
     }
-
-
 }

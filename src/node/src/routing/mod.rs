@@ -19,11 +19,13 @@ use quorate_group::Group;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 
-use self::outages::{Outages, outage_error};
 use self::leader_cache::LeaderCache;
+use self::outages::{Outages, outage_error};
 use crate::deadline::left;
 use crate::errors::no_key;
-use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE};
+use crate::limits::{
+    KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE,
+};
 use crate::metadata::local_copy::LocalMetadata;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::{Declined, Forwarded};
@@ -63,7 +65,13 @@ pub struct Router {
 
 impl Router {
     pub(crate) fn new(storage: Arc<Storage>) -> Self {
-        Self { id: storage.id, storage, metadata: LocalMetadata::default(), leaders: LeaderCache::default(), outages: Outages::default() }
+        Self {
+            id: storage.id,
+            storage,
+            metadata: LocalMetadata::default(),
+            leaders: LeaderCache::default(),
+            outages: Outages::default(),
+        }
     }
 
     /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.

@@ -36,7 +36,8 @@ impl Router {
     fn outage_of(&self, group: GroupId) -> Option<Duration> {
         let outage = *self.outages.0.read().get(&group)?;
         // A local replica learns of a new leader before the next report.
-        let has_ended = self.storage.replicas.get(group).is_some_and(|replica| replica.status().is_available());
+        let has_ended =
+            self.storage.replicas.get(group).is_some_and(|replica| replica.status().is_available());
         (!has_ended).then_some(outage)
     }
 
@@ -49,7 +50,9 @@ impl Router {
     pub(crate) fn check_write_locks(&self, replica: &Group, batch: &Batch) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| {
             let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
-            commands.iter().any(|command| map.view().stays_blocked(command, map.time_ms(), |id| id != stalled))
+            commands
+                .iter()
+                .any(|command| map.view().stays_blocked(command, map.time_ms(), |id| id != stalled))
         })
     }
 
@@ -59,10 +62,15 @@ impl Router {
     }
 
     /// Like [`Self::check_write_locks`], for a linearizable read.
-    pub(crate) fn check_read_locks(&self, replica: &Group, query: &GroupQuery<impl Borrow<Key>>) -> Forwarded<()> {
+    pub(crate) fn check_read_locks(
+        &self,
+        replica: &Group,
+        query: &GroupQuery<impl Borrow<Key>>,
+    ) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| {
             let is_hidden = |key: &Key| {
-                map.txns().is_locked_by(key, stalled) && map.view().undecided_since(key, map.time_ms()).is_some()
+                map.txns().is_locked_by(key, stalled)
+                    && map.view().undecided_since(key, map.time_ms()).is_some()
             };
             match query {
                 GroupQuery::Keys(keys) => keys.iter().any(|(key, _)| is_hidden(key.borrow())),
@@ -84,7 +92,8 @@ impl Router {
         let stalled_ms = replica.now_ms().saturating_sub(patience.as_millis() as u64);
         let map = replica.map().read();
         for (id, participants) in map.txns().prepared_by(stalled_ms) {
-            let is_lost = |&&group: &&GroupId| group != replica.id() && self.outage_of(group) >= Some(patience / 2);
+            let is_lost =
+                |&&group: &&GroupId| group != replica.id() && self.outage_of(group) >= Some(patience / 2);
             if let Some(&lost) = participants.iter().find(is_lost)
                 && waits_for(&map, id)
             {
@@ -99,6 +108,7 @@ impl Router {
 }
 
 pub(super) fn outage_error(group: GroupId, problem: &str) -> Error {
-    let detail = format!("{problem}; GET /v1/cluster/groups/{group} (`quorate doctor`) names the nodes that it needs");
+    let detail =
+        format!("{problem}; GET /v1/cluster/groups/{group} (`quorate doctor`) names the nodes that it needs");
     Error::not_applied(ErrorKind::NoLeader, detail).group(group).retry_after_ms(OUTAGE_RETRY_AFTER_MS)
 }

@@ -1,7 +1,7 @@
 //! The node's identity: a small file in the data directory, written before the node communicates with any
 //! other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -37,7 +37,29 @@ pub struct NodeIdentity {
     pub repairs: ManualRepairs,
     /// The replicas that stay closed because they have committed entries which their groups have lost.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) diverged: BTreeMap<GroupId, Divergence>,
+    pub diverged: BTreeMap<GroupId, Divergence>,
+    /// The recovery from a lost quorum that the cluster has not finished yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<PendingRecovery>,
+}
+
+/// What the surviving nodes must know to finish a recovery (`docs/decisions/quorum-loss.md`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRecovery {
+    /// Whether `quorate repair` has made all its changes to this data directory.
+    pub is_applied: bool,
+    /// The ids that the cluster had before this recovery, and during earlier attempts.
+    pub earlier_ids: BTreeSet<String>,
+    /// The nodes that remain in the cluster.
+    pub survivors: BTreeSet<NodeId>,
+    /// The nodes that must never return.
+    pub lost_nodes: BTreeSet<NodeId>,
+    /// The groups that had lost their quorum.
+    pub recovered_groups: BTreeSet<GroupId>,
+    /// The version that each data group had reached on the survivors.
+    pub versions: BTreeMap<GroupId, u64>,
+    /// A version above all that the lost entries may have assigned.
+    pub version_floor: u64,
 }
 
 /// The node's persisted cluster membership.
@@ -100,6 +122,7 @@ impl IdentityFile {
             floors: BTreeMap::new(),
             repairs: ManualRepairs::default(),
             diverged: BTreeMap::new(),
+            recovery: None,
         };
         let file = Self { path, identity };
         file.save(&file.identity)?;
@@ -122,10 +145,18 @@ impl IdentityFile {
         self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
     }
 
-    /// Durably assigns the disk to a new cluster and forgets all peers. Its replicas then define the history.
-    pub fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
-        let cluster = ClusterMembership { cluster_id, bootstrap: None, peers: BTreeMap::new() };
-        self.set(NodeIdentity { cluster: Some(cluster), diverged: BTreeMap::new(), ..self.identity.clone() })
+    /// Durably assigns the disk to the cluster that a recovery creates.
+    pub fn begin_recovery(
+        &mut self,
+        cluster: ClusterMembership,
+        recovery: PendingRecovery,
+    ) -> anyhow::Result<()> {
+        self.set(NodeIdentity { cluster: Some(cluster), recovery: Some(recovery), ..self.identity.clone() })
+    }
+
+    /// Durably records the progress of a recovery or, with `None`, its end.
+    pub fn set_recovery(&mut self, recovery: Option<PendingRecovery>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { recovery, ..self.identity.clone() })
     }
 
     /// Durably records the end of a group's log before it is cleared.

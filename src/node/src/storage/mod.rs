@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, free_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
-pub use identity::{ClusterMembership, IdentityFile, NodeIdentity};
+pub use identity::{ClusterMembership, IdentityFile, NodeIdentity, PendingRecovery};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
@@ -167,6 +167,11 @@ impl Storage {
     /// Returns the random cluster id, or `None` if the node has not joined a cluster.
     pub fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
+    }
+
+    /// Returns the recovery from a lost quorum that has not finished, if there is one.
+    pub fn pending_recovery(&self) -> Option<PendingRecovery> {
+        self.identity.lock().identity.recovery.clone()
     }
 
     /// Returns this node's replica of a group, or the error that explains why it has none.
@@ -413,6 +418,12 @@ impl Storage {
         } else {
             format!("; it does not reach {}", named.join(", "))
         };
+        if let Some(first) = self.pending_recovery().and_then(|recovery| recovery.survivors.first().copied())
+        {
+            return format!(
+                "this node waits for node {first} to finish the recovery, which needs all survivors{unreachable}"
+            );
+        }
         format!("this node waits for a quorum of its cluster{unreachable}")
     }
 }

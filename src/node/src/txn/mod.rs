@@ -24,7 +24,6 @@ pub(crate) mod staged_writes;
 mod votes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use delegation::Delegation;
 pub use prepares::PrepareCounts;
@@ -281,7 +280,8 @@ impl Coordinator {
 
     /// Returns when a group counts as unavailable if it has not responded to a request that is sent now.
     fn probe_deadline(&self) -> Instant {
-        Instant::now() + self.router.with_round_trips(self.router.request_timeout() / TXN_PROBE_TIMEOUT_DIVISOR)
+        Instant::now()
+            + self.router.with_round_trips(self.router.request_timeout() / TXN_PROBE_TIMEOUT_DIVISOR)
     }
 
     async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {

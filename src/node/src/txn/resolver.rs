@@ -79,6 +79,10 @@ impl Resolver {
                 }
                 Ok(()) = health.changed() => overdue_checks.reset_immediately(),
                 _ = overdue_checks.tick() => {
+                    // A recovery settles the transactions itself, because a participant may have lost its records.
+                    if self.router.storage.pending_recovery().is_some() {
+                        continue;
+                    }
                     let age = overdue_age(self.time_since_failure());
                     if age < TXN_OVERDUE {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);

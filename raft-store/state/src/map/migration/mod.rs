@@ -196,6 +196,10 @@ impl IncomingMigration {
         self.0.as_ref().map(|incoming| &incoming.slots)
     }
 
+    pub(super) fn id(&self) -> Option<TxnId> {
+        self.0.as_ref().map(|incoming| incoming.id)
+    }
+
     fn staged_slots(&self, id: TxnId) -> Result<SlotSet, Rejection> {
         let incoming = self.0.as_ref().filter(|incoming| incoming.id == id).ok_or(Rejection::Aborted)?;
         Ok(incoming.slots.clone())

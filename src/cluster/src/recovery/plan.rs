@@ -1,0 +1,347 @@
+//! Derives the plan of a recovery from the reports of all survivors. Pure, so every survivor derives the same one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, ensure};
+use quorate_base::{GroupId, NodeId, mutant};
+use quorate_common::health::named;
+use quorate_node::metadata::META_GROUP;
+use quorate_node::storage::{Addresses, PendingRecovery};
+use quorate_state::command::SkipVersions;
+use serde::Serialize;
+
+use super::report::{ClusterReport, ReplicaReport, SurvivorReport};
+use super::settlement::{OpenStates, TxnName, commits, unowned_slots};
+use crate::limits::UNKNOWN_SKIPS_MAX;
+
+/// What a recovery changes, and what may be lost.
+#[derive(Debug, Clone, Serialize)]
+pub struct RecoveryPlan {
+    /// The new id of the cluster. Only nodes that have applied this same plan accept each other.
+    pub cluster_id: String,
+    /// The groups that have a quorum among the survivors.
+    pub intact_groups: Vec<GroupId>,
+    /// The groups that have none.
+    pub recovered_groups: BTreeMap<GroupId, GroupPlan>,
+    /// The known transactions and slot migrations whose outcome may differ from the one that their clients saw.
+    pub in_doubt: Vec<TxnInDoubt>,
+    /// The number of slots that no surviving replica owns.
+    pub unowned_slots: usize,
+    #[serde(skip)]
+    pub(super) recovery: PendingRecovery,
+    #[serde(skip)]
+    pub(super) peers: Addresses,
+    #[serde(skip)]
+    pub(super) reports: Reports,
+}
+
+/// The recovery of one group.
+#[derive(Debug, Clone, Serialize)]
+pub struct GroupPlan {
+    /// The node whose replica becomes the group's state.
+    pub source: NodeId,
+    /// The last index of that replica's log. `None` if no replica has survived, so that the group restarts empty.
+    pub last_index: Option<u64>,
+    /// When its last commands were proposed, in ms since the Unix epoch, if that is known.
+    pub written_ms: Option<u64>,
+    /// The new voters.
+    pub voters: BTreeSet<NodeId>,
+    /// The nodes whose replicas do not load and are deleted, each with the reason.
+    pub deleted: BTreeMap<NodeId, String>,
+    #[serde(skip)]
+    pub(super) term: u64,
+}
+
+/// A transaction with a participant that has lost the end of its log.
+#[derive(Debug, Clone, Serialize)]
+pub struct TxnInDoubt {
+    /// The id, in hexadecimal.
+    pub id: String,
+    /// Whether it commits in the groups that have it.
+    pub commits: bool,
+    /// The recovered participants that have no trace of it. If it commits, its writes there may be missing.
+    pub missing_in: Vec<GroupId>,
+    /// The keys that it has locked in the surviving replicas, as `NAMESPACE/KEY`.
+    pub keys: Vec<String>,
+}
+
+pub(super) type Reports = BTreeMap<NodeId, SurvivorReport>;
+
+impl RecoveryPlan {
+    /// Plans the recovery of a cluster in which each node either has a report or is among `lost_nodes`.
+    ///
+    /// # Errors
+    /// If that is not so, if no report has the cluster metadata, or if every group has a quorum.
+    pub fn new(reports: Vec<SurvivorReport>, lost_nodes: &BTreeSet<NodeId>) -> anyhow::Result<Self> {
+        let reports = by_node(reports)?;
+        let cluster =
+            most_advanced(&reports, META_GROUP).and_then(|(node, _)| reports[&node].cluster.clone());
+        let cluster = cluster
+            .context("no survivor can read the cluster metadata; restore a backup into a new cluster")?;
+        let mut recovery = continue_attempts(&reports);
+        recovery.lost_nodes.extend(lost_nodes);
+        let mut groups = cluster.groups.clone();
+        // The surviving metadata may be older than a group.
+        groups.extend(reports.values().flat_map(|report| report.replicas.keys()));
+        groups.retain(|group| !cluster.removed_groups.contains(group));
+        check_nodes(&reports, &cluster, &groups, &recovery.lost_nodes)?;
+
+        let (intact_groups, lost_groups): (Vec<GroupId>, Vec<GroupId>) =
+            groups.iter().partition(|&&group| has_quorum(&reports, group));
+        recovery.recovered_groups.extend(&lost_groups);
+        ensure!(
+            !recovery.recovered_groups.is_empty(),
+            "every group has a quorum among these nodes; start them, and run `quorate node remove` for each lost node"
+        );
+        let mut states = OpenStates::new();
+        for &group in groups.iter().filter(|&&group| group != META_GROUP) {
+            let state =
+                most_advanced(&reports, group).map(|(_, replica)| replica.state.clone()).unwrap_or_default();
+            recovery.versions.entry(group).or_insert(state.version);
+            states.insert(group, state);
+        }
+        recovery.version_floor = version_floor(&reports, cluster.version_floor);
+        Ok(Self {
+            cluster_id: format!("{:032x}", reports.values().fold(0, |id, report| id ^ report.nonce)),
+            intact_groups,
+            recovered_groups: lost_groups
+                .into_iter()
+                .map(|group| (group, plan_group(&reports, group)))
+                .collect(),
+            in_doubt: in_doubt(&reports, &states, &recovery.recovered_groups),
+            unowned_slots: unowned_slots(&states).len(),
+            recovery,
+            peers: cluster.peers.into_iter().filter(|(node, _)| reports.contains_key(node)).collect(),
+            reports,
+        })
+    }
+
+    /// Returns the nodes that must apply this plan.
+    pub fn survivors(&self) -> Vec<NodeId> {
+        self.reports.keys().copied().collect()
+    }
+}
+
+fn by_node(reports: Vec<SurvivorReport>) -> anyhow::Result<Reports> {
+    let mut by_node = Reports::new();
+    let mut common_ids = reports.first().map(cluster_ids).unwrap_or_default();
+    for report in reports {
+        let node = report.node;
+        common_ids = &common_ids & &cluster_ids(&report);
+        ensure!(
+            !common_ids.is_empty(),
+            "node {node} belongs to another cluster, {}; omit its report",
+            report.cluster_id
+        );
+        ensure!(
+            by_node.insert(node, report).is_none(),
+            "there are two reports of node {node}; pass only the newer one"
+        );
+    }
+    Ok(by_node)
+}
+
+fn cluster_ids(report: &SurvivorReport) -> BTreeSet<String> {
+    let earlier = report.recovery.iter().flat_map(|recovery| &recovery.earlier_ids);
+    earlier.chain([&report.cluster_id]).cloned().collect()
+}
+
+/// Merges the unfinished attempts. A group that one of them has changed has a quorum now, but still lacks entries.
+fn continue_attempts(reports: &Reports) -> PendingRecovery {
+    let mut merged = PendingRecovery::default();
+    for report in reports.values() {
+        merged.survivors.insert(report.node);
+        merged.earlier_ids.extend(cluster_ids(report));
+        if let Some(earlier) = &report.recovery {
+            merged.lost_nodes.extend(&earlier.lost_nodes);
+            merged.recovered_groups.extend(&earlier.recovered_groups);
+            merged.versions.extend(&earlier.versions);
+        }
+    }
+    merged
+}
+
+/// A forgotten report would lose data, so the operator must account for every node.
+fn check_nodes(
+    reports: &Reports,
+    cluster: &ClusterReport,
+    groups: &BTreeSet<GroupId>,
+    lost_nodes: &BTreeSet<NodeId>,
+) -> anyhow::Result<()> {
+    for node in reports.keys() {
+        ensure!(
+            !lost_nodes.contains(node),
+            "node {node} has a report, but is declared lost; correct --lost-nodes, and if an earlier attempt has \
+             declared it lost, first restore the copies of all data directories"
+        );
+        ensure!(
+            cluster.peers.contains_key(node),
+            "node {node} is not in the surviving cluster metadata; omit its report"
+        );
+    }
+    let mut nodes: BTreeSet<NodeId> = cluster.peers.keys().copied().collect();
+    for (_, replica) in groups.iter().filter_map(|&group| most_advanced(reports, group)) {
+        nodes.extend(replica.voters.iter().flatten().filter(|node| !cluster.removed_nodes.contains(node)));
+    }
+    let missing: Vec<_> = nodes.difference(lost_nodes).filter(|node| !reports.contains_key(node)).collect();
+    ensure!(
+        missing.is_empty(),
+        "there is no report of {}; pass the report of each survivor, and name the other nodes in --lost-nodes",
+        named("node", &missing)
+    );
+    Ok(())
+}
+
+fn replicas(reports: &Reports, group: GroupId) -> impl Iterator<Item = (NodeId, &ReplicaReport)> {
+    reports.values().filter_map(move |report| Some((report.node, report.replicas.get(&group)?)))
+}
+
+/// By Raft's order of logs, this replica has every committed entry that any survivor has.
+fn most_advanced(reports: &Reports, group: GroupId) -> Option<(NodeId, &ReplicaReport)> {
+    mutant!(RecoverFromLaggard => return replicas(reports, group).min_by_key(|(_, replica)| replica.last));
+    replicas(reports, group).max_by_key(|(node, replica)| (replica.last, Reverse(*node)))
+}
+
+/// Returns whether a survivor can win an election. During a membership change, the replicas know different voters.
+fn has_quorum(reports: &Reports, group: GroupId) -> bool {
+    replicas(reports, group).any(|(node, candidate)| {
+        let supporters = supporters(reports, group, candidate);
+        supporters.contains(&node)
+            && candidate
+                .voters
+                .iter()
+                .all(|voters| 2 * voters.intersection(&supporters).count() > voters.len())
+    })
+}
+
+/// Returns the surviving voters that would vote for a candidate.
+fn supporters(reports: &Reports, group: GroupId, candidate: &ReplicaReport) -> BTreeSet<NodeId> {
+    let voters: BTreeSet<NodeId> = candidate.voters.iter().flatten().copied().collect();
+    let all_survive = voters.iter().all(|voter| reports.contains_key(voter));
+    let mut supporters = BTreeSet::new();
+    for (node, replica) in replicas(reports, group) {
+        let votes = voters.contains(&node) && !replica.abstains && (all_survive || !replica.has_lost_power);
+        if votes && replica.last <= candidate.last {
+            supporters.insert(node);
+        }
+    }
+    supporters
+}
+
+fn plan_group(reports: &Reports, group: GroupId) -> GroupPlan {
+    let (source, replica) = most_advanced(reports, group).unzip();
+    // The empty groups are spread over the survivors.
+    let source = source.or_else(|| reports.keys().copied().cycle().nth(group as usize)).unwrap_or_default();
+    let mut voters = replica.map(|replica| supporters(reports, group, replica)).unwrap_or_default();
+    voters.insert(source);
+    let mut term = replica.map_or(0, |replica| replica.last.term);
+    let mut deleted = BTreeMap::new();
+    for report in reports.values() {
+        term = term.max(report.terms.get(&group).copied().unwrap_or(0));
+        deleted.extend(report.unreadable.get(&group).map(|reason| (report.node, reason.clone())));
+    }
+    GroupPlan {
+        source,
+        last_index: replica.map(|replica| replica.last.index),
+        written_ms: replica.and_then(|replica| replica.written_ms),
+        voters,
+        deleted,
+        term: term + 1,
+    }
+}
+
+/// A migration raises the version of its destination, so a lost entry may continue from the version of any group.
+fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
+    let replicas = reports.values().flat_map(|report| report.replicas.values());
+    let mut floor = replicas.map(|replica| replica.state.version).fold(previous_floor, u64::max);
+    for _ in 0..=UNKNOWN_SKIPS_MAX {
+        floor = SkipVersions::after(floor);
+    }
+    floor
+}
+
+fn in_doubt(reports: &Reports, states: &OpenStates, recovered: &BTreeSet<GroupId>) -> Vec<TxnInDoubt> {
+    let known: BTreeMap<&TxnName, &Vec<GroupId>> =
+        states.values().flat_map(|state| state.committed.iter().chain(&state.prepared)).collect();
+    let mut in_doubt = Vec::new();
+    for (&id, participants) in known {
+        let has_trace = |group: &GroupId| {
+            states
+                .get(group)
+                .is_some_and(|state| state.prepared.contains_key(&id) || state.committed.contains_key(&id))
+        };
+        let affected = || {
+            participants
+                .iter()
+                .copied()
+                .filter(|group| recovered.contains(group) || !states.contains_key(group))
+        };
+        let missing_in: Vec<GroupId> = affected().filter(|group| !has_trace(group)).collect();
+        let has_record = states.values().any(|state| state.committed.contains_key(&id));
+        if affected().next().is_none() || has_record && missing_in.is_empty() {
+            continue;
+        }
+        let mut keys = Vec::new();
+        for (_, replica) in participants.iter().filter_map(|&group| most_advanced(reports, group)) {
+            keys.extend(replica.locked_keys.get(&id).into_iter().flatten().cloned());
+        }
+        in_doubt.push(TxnInDoubt {
+            id: id.into(),
+            commits: commits(states, id, participants),
+            missing_in,
+            keys,
+        });
+    }
+    in_doubt
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_group::LogFloor;
+
+    use super::*;
+    use crate::recovery::settlement::OpenState;
+
+    fn replica(term: u64, index: u64, voters: &[&[NodeId]]) -> ReplicaReport {
+        ReplicaReport {
+            last: LogFloor { term, node: 1, index },
+            written_ms: None,
+            voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
+            abstains: false,
+            has_lost_power: false,
+            state: OpenState::default(),
+            locked_keys: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the node from which group 1 is recovered if only nodes 1 and 2 survive, or `None` if it is intact.
+    fn source(survivors: [ReplicaReport; 2]) -> Option<NodeId> {
+        let report = |(node, replica)| SurvivorReport {
+            node,
+            replicas: BTreeMap::from([(1, replica)]),
+            ..Default::default()
+        };
+        let reports = by_node((1..).zip(survivors).map(report).collect()).unwrap();
+        (!has_quorum(&reports, 1)).then(|| plan_group(&reports, 1).source)
+    }
+
+    #[test]
+    fn group_is_recovered_only_if_no_survivor_can_be_elected() {
+        let old = || replica(1, 9, &[&[1, 2, 3]]);
+        assert_eq!(source([old(), old()]), None);
+        assert_eq!(
+            source([old(), replica(1, 10, &[&[1, 2, 3], &[1, 2, 3, 4]])]),
+            Some(2),
+            "a joint configuration"
+        );
+        assert_eq!(source([old(), replica(1, 20, &[&[2, 3, 4]])]), Some(2), "node 1 has been removed");
+        assert_eq!(source([old(), ReplicaReport { has_lost_power: true, ..old() }]), Some(1));
+    }
+
+    #[test]
+    fn later_term_is_more_advanced_than_a_longer_log() {
+        let voters: &[&[NodeId]] = &[&[1, 2, 3, 4, 5]];
+        assert_eq!(source([replica(1, 90, voters), replica(2, 50, voters)]), Some(2));
+    }
+}
