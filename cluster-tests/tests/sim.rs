@@ -241,6 +241,17 @@ fn other_groups_serve_when_one_loses_its_quorum_during_a_round() {
 }
 
 #[test]
+#[ignore = "long: simulates five nodes"]
+fn groups_with_a_majority_serve_while_others_have_none() {
+    assert_valid(Profile::FiveNodes, 0..1);
+}
+
+#[test]
+fn leader_with_a_stalled_disk_forwards_the_requests_of_its_clients() {
+    assert_valid(Profile::StalledDisk, 0..1);
+}
+
+#[test]
 fn interrupted_sweep_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let resume = dir.path().join("done");

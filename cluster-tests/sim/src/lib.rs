@@ -30,6 +30,7 @@ mod eviction_check;
 mod eviction_workload;
 mod failover;
 mod faults;
+mod group_liveness;
 mod hash_fields;
 pub mod invariants;
 mod liveness;

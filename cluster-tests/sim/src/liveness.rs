@@ -23,7 +23,7 @@ use crate::{eviction_check, hash_fields, operation_generator, read_through, repl
 
 /// The time limit for each step, in simulated ns. It exceeds the product's own timeouts: an unresponsive
 /// learner is abandoned after 15 s, and a leaderless replica queries its peers after 10 s.
-const WITHIN_NS: u64 = 60 * SECOND;
+pub(crate) const WITHIN_NS: u64 = 60 * SECOND;
 /// How long one operation may take.
 const OPERATION_MAX: Duration = Duration::from_secs(5);
 /// The TTL of the key that is migrated between groups, in ms.

@@ -32,21 +32,25 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     // An idle cluster is the harder case for heartbeats, and a busy one for leadership transfers.
     run.cluster.clients_active = run.cluster.plan.keys.is_multiple_of(2);
     // A disk error that was injected earlier may still stop a process, which then gets the same time again.
-    let starts = |cluster: &Cluster| {
-        cluster.machines.values().map(|machine| (machine.starts, machine.is_up())).collect::<Vec<_>>()
-    };
     loop {
-        let before = starts(&run.cluster);
+        let before = process_starts(&run.cluster);
         run.pass(ADAPTED_WITHIN_NS)?;
         let checked = check_progress(run, &voters, &majority);
-        if starts(&run.cluster) == before || checked.as_ref().is_err_and(|violation| violation.kind != KIND) {
+        if process_starts(&run.cluster) == before
+            || checked.as_ref().is_err_and(|violation| violation.kind != KIND)
+        {
             return checked;
         }
     }
 }
 
+/// Returns a value that changes whenever a process starts or ends.
+pub(crate) fn process_starts(cluster: &Cluster) -> Vec<(u64, bool)> {
+    cluster.machines.values().map(|machine| (machine.starts, machine.is_up())).collect()
+}
+
 /// Returns the voters of each group, unless this run is not checked or they may still change.
-fn stable_voters(cluster: &Cluster) -> Option<Vec<BTreeSet<u64>>> {
+pub(crate) fn stable_voters(cluster: &Cluster) -> Option<Vec<BTreeSet<u64>>> {
     let plan = &cluster.plan;
     let moves_data =
         plan.faults.iter().any(|fault| [Fault::Members, Fault::Replace, Fault::MoveSlots].contains(fault));

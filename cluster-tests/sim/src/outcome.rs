@@ -22,7 +22,7 @@ pub struct Options {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`, `majority-liveness`,
-    /// `staged-leak`, `backup`, `starvation`, `entry-count`, `redis-history`, `redis-error`, `stale-copy`,
+    /// `group-liveness`, `staged-leak`, `backup`, `starvation`, `entry-count`, `redis-history`, `redis-error`, `stale-copy`,
     /// `pubsub`, `coordinator`, `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.

@@ -170,6 +170,8 @@ pub enum Scenario {
     CoordinatorCrash,
     /// A group loses its quorum during a round. With odd seeds its leader survives.
     LostQuorum,
+    /// The disk of a leader stops responding.
+    StalledDisk,
 }
 
 /// The parameters of one simulation, derived from its seed.

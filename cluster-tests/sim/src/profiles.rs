@@ -94,6 +94,10 @@ pub enum Profile {
     CoordinatorCrash,
     /// Scenario: a group loses its quorum during a round. With odd seeds its leader survives.
     LostQuorum,
+    /// Scenario: the disk of a leader stops responding.
+    StalledDisk,
+    /// Any faults, on five nodes with three replicas of each group. With even seeds, some groups finally lose their quorum.
+    FiveNodes,
 }
 
 impl Profile {
@@ -137,6 +141,8 @@ impl Profile {
             Self::CoordinatorChange => "coordinator-change",
             Self::CoordinatorCrash => "coordinator-crash",
             Self::LostQuorum => "lost-quorum",
+            Self::StalledDisk => "stalled-disk",
+            Self::FiveNodes => "five-nodes",
         }
     }
 
@@ -212,6 +218,23 @@ impl Plan {
             Profile::CoordinatorChange => measured(Scenario::CoordinatorChange),
             Profile::CoordinatorCrash => measured(Scenario::CoordinatorCrash),
             Profile::LostQuorum => measured(Scenario::LostQuorum),
+            Profile::StalledDisk => Self { nodes: 3, groups: 3, ..measured(Scenario::StalledDisk) },
+            Profile::FiveNodes => {
+                let loses_groups = seed.0.is_multiple_of(2);
+                let mut plan = Self {
+                    nodes: 5,
+                    groups: 3,
+                    replication_factor: 3,
+                    checks_majority_liveness: loses_groups,
+                    ..self
+                };
+                if loses_groups {
+                    plan.faults
+                        .retain(|fault| ![Fault::Members, Fault::Replace, Fault::MoveSlots].contains(fault));
+                    plan.faults.push(Fault::Kill);
+                }
+                plan
+            }
             Profile::Leases => Self {
                 faults: vec![Fault::Bridge, Fault::IsolateLeader, Fault::Pause, Fault::Kill],
                 fault_interval_ns: 300 * MS,

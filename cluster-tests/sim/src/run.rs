@@ -18,7 +18,7 @@ use crate::redis::{RedisWorkload, run_scenario};
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::{check_entry_count, check_transfers};
-use crate::{liveness, majority_liveness, panics, regressions, replication_modes};
+use crate::{group_liveness, liveness, majority_liveness, panics, regressions, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
 const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
@@ -70,6 +70,7 @@ impl Run {
             redis.finish(self)?;
         }
         liveness::check(self)?;
+        group_liveness::check(self)?;
         check_history(&self.cluster.history, &self.cluster.plan)?;
         self.cluster.transactions.check()?;
         // A bug that damages chunks also fails large writes. The history describes it better, so it is checked first.

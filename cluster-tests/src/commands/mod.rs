@@ -285,6 +285,9 @@ pub(crate) struct Nemesis {
     /// Faults to inject, comma-separated. Default: all that this machine supports.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<nemesis::plan::Kind>,
+    /// The initial number of nodes. Default: three to five, depending on the seed.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=7))]
+    nodes: Option<u64>,
     /// Directory for the histories and faults of all rounds, including passing ones.
     #[arg(long)]
     out: Option<PathBuf>,
@@ -306,6 +309,7 @@ impl Nemesis {
             until: self.rounds.map_or(Until::Elapsed(minutes), Until::Rounds),
             duration: Duration::from_secs(self.seconds),
             kinds: if self.faults.is_empty() { nemesis::kinds() } else { self.faults },
+            nodes: self.nodes,
             out: self.out,
             keep: self.keep,
             resume: self.resume,

@@ -60,6 +60,8 @@ pub struct NemesisOptions {
     pub duration: Duration,
     /// The kinds of faults to inject.
     pub kinds: Vec<Kind>,
+    /// The initial number of nodes; `None` means that the seed decides.
+    pub nodes: Option<u64>,
     /// Where to keep the histories and faults of all rounds, including passing ones, if anywhere.
     pub out: Option<PathBuf>,
     /// Where to keep the directories of failed rounds; `None` means the temporary directory.
@@ -99,7 +101,8 @@ pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Resu
         if over || failed >= FAILED_MAX {
             break;
         }
-        let plan = Plan::generate(round_seed(options.seed, round), options.duration, &options.kinds);
+        let plan =
+            Plan::generate(round_seed(options.seed, round), options.duration, &options.kinds, options.nodes);
         let entry = round::run(&plan, options, round).await;
         writeln!(out, "{entry}").context("print a round")?;
         out.flush()?;
@@ -119,7 +122,8 @@ pub fn command(plan: &Plan, options: &NemesisOptions) -> String {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| kind.name()).collect();
     let (seed, seconds) = (plan.seed, plan.duration.as_secs());
     format!(
-        "cargo run --release -p cluster-tests -- nemesis --rounds 1 --seed {seed} --seconds {seconds} --faults {}",
+        "cargo run --release -p cluster-tests -- nemesis --rounds 1 --seed {seed} --seconds {seconds} --nodes {} --faults {}",
+        plan.nodes,
         kinds.join(",")
     )
 }
@@ -131,12 +135,13 @@ pub async fn run_one(seed: u64, duration: Duration) -> anyhow::Result<RoundRecor
         until: Until::Rounds(1),
         duration,
         kinds: kinds(),
+        nodes: None,
         out: None,
         keep: None,
         resume: None,
         limits_latency: false,
     };
-    let plan = Plan::generate(seed, duration, &options.kinds);
+    let plan = Plan::generate(seed, duration, &options.kinds, options.nodes);
     let entry = round::run(&plan, &options, 0).await;
     anyhow::ensure!(entry.is_ok(), "{entry}\nto reproduce: {}", command(&plan, &options));
     Ok(entry)

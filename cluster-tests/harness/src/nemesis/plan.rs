@@ -162,13 +162,14 @@ pub struct Plan {
 
 impl Plan {
     /// Generates a round from some or all of the allowed fault kinds.
-    pub fn generate(seed: u64, duration: Duration, allowed: &[Kind]) -> Self {
+    pub fn generate(seed: u64, duration: Duration, allowed: &[Kind], nodes: Option<u64>) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let count = random.random_range(KINDS_MIN.min(allowed.len())..=allowed.len());
         let mut kinds: Vec<Kind> = allowed.choose_multiple(&mut random, count).copied().collect();
         kinds.sort_unstable();
         let pick = |from: &[u64], random: &mut StdRng| *from.choose(random).unwrap_or(&3);
-        let nodes = pick(&NODES, &mut random);
+        // The number is sampled in any case, so that the rest of the plan stays the same.
+        let nodes = nodes.unwrap_or(pick(&NODES, &mut random));
         let groups = *GROUPS.choose(&mut random).unwrap_or(&1);
         let mean_interval = *MEAN_INTERVALS_MS.choose(&mut random).unwrap_or(&1000.0);
         let concurrent_max = *CONCURRENT_FAULTS.choose(&mut random).unwrap_or(&1);
@@ -262,11 +263,11 @@ mod tests {
     #[test]
     fn plans_are_deterministic_and_cover_every_fault_kind() {
         let all = Kind::value_variants();
-        assert_eq!(Plan::generate(5, MINUTE, all), Plan::generate(5, MINUTE, all));
+        assert_eq!(Plan::generate(5, MINUTE, all, None), Plan::generate(5, MINUTE, all, None));
         let mut seen = BTreeSet::new();
         let (mut counts, mut protocols) = (BTreeSet::new(), BTreeSet::new());
         for seed in 0..50 {
-            let plan = Plan::generate(seed, MINUTE, all);
+            let plan = Plan::generate(seed, MINUTE, all, None);
             assert!(plan.faults.iter().all(|fault| plan.kinds.contains(&fault.kind) && fault.at < MINUTE));
             assert!(plan.faults.len() > 3, "{}", plan.faults.len());
             seen.extend(plan.faults.iter().map(|fault| fault.kind));
@@ -280,9 +281,9 @@ mod tests {
 
     #[test]
     fn plan_uses_only_allowed_fault_kinds() {
-        let plan = Plan::generate(1, MINUTE, &[Kind::Pause]);
+        let plan = Plan::generate(1, MINUTE, &[Kind::Pause], None);
         assert!(plan.faults.iter().all(|fault| fault.kind == Kind::Pause));
-        assert_eq!(Plan::generate(1, MINUTE, &[]).faults, []);
+        assert_eq!(Plan::generate(1, MINUTE, &[], None).faults, []);
     }
 
     #[test]

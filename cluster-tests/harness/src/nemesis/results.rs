@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn run_resumes_after_a_truncated_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let plan = Plan::generate(9, Duration::from_secs(20), &[]);
+        let plan = Plan::generate(9, Duration::from_secs(20), &[], None);
         let results = ResultLog::open(Some(file.path()), 9).unwrap();
         assert_eq!(results.next_round(), 0);
         results.append(&RoundRecord::new(9, 0, &plan)).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn totals_count_findings_and_faults() {
         let mut totals = Totals::default();
-        let plan = Plan::generate(9, Duration::from_secs(20), &[]);
+        let plan = Plan::generate(9, Duration::from_secs(20), &[], None);
         let good = RoundRecord {
             seconds: 60.0,
             operations: 5,

@@ -47,6 +47,7 @@ pub(crate) fn run_scenario(run: &mut Run, scenario: Scenario) -> Result {
         Scenario::CoordinatorChange => recovery::coordinator_change(bench),
         Scenario::CoordinatorCrash => outages::coordinator_crash(bench),
         Scenario::LostQuorum => outages::lost_quorum(bench),
+        Scenario::StalledDisk => outages::stalled_disk(bench),
     }?;
     if !bench.unmet.is_empty() {
         return Err(Violation::new("coordinator", bench.unmet.join("; ")));

@@ -7,7 +7,7 @@ use rand::Rng;
 
 use super::load::{Pace, increments, mget, multi};
 use super::{Bench, Prepares, REQUEST_TIMEOUT, Result, WITHIN_NS};
-use crate::clock::MS;
+use crate::clock::{MS, SECOND};
 use crate::outcome::Violation;
 
 /// The time in which busy clients fill consecutive rounds, in ns.
@@ -136,11 +136,26 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     bench.finish("a single key of the interrupted round", single, REQUEST_TIMEOUT)?;
     let aborted = Prepares::of(&bench.run.cluster).aborted;
     bench.require(aborted > 0, format!("{aborted} prepares were aborted"));
+    bench.run.pass(SECOND)?;
+    for &node in &survivors {
+        let mixed = bench.request(node, increments(&[&counters[..], &counters[..]].concat(), 0))?;
+        let succeeded = mixed.values().filter(|value| matches!(value, Value::Integer(_))).count();
+        bench.require(
+            succeeded == 2 * available.len() && mixed.latency_ns < 250 * MS,
+            format!(
+                "{succeeded} commands of a pipeline for all groups succeed in {} ms",
+                mixed.latency_ns / MS
+            ),
+        );
+    }
 
     for victim in outage.victims {
         bench.machine(victim).start();
     }
     let affected = bench.drain(affected)?;
+    bench.run.until("the nodes have returned", WITHIN_NS, |cluster| {
+        cluster.all_started() && cluster.all_ready()
+    })?;
     let succeeded = affected.iter().filter(|request| request.error().is_none()).count();
     let values = read_counters(bench, survivors[0], &counters)?;
     let is_possible = values[0].is_some_and(|value| (succeeded..=affected.len()).contains(&value));
@@ -149,4 +164,30 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
         format!("the counters are {values:?} after {succeeded} of {} increments succeeded", affected.len()),
     );
     Ok(())
+}
+
+/// The node can store neither entries nor its vote for the next leader, and must still serve its clients.
+pub(super) fn stalled_disk(bench: &mut Bench) -> Result {
+    const STALL_NS: u64 = 15 * SECOND;
+    const STEPPED_DOWN_NS: u64 = 8 * SECOND;
+    let node = bench.run.cluster.leader_of(1).expect("a ready cluster has leaders");
+    let counters = bench.key_per_group("counter");
+    let start = |bench: &Bench, commands: Vec<String>| {
+        bench.start_load(&[node], 1, Pace::Every(250 * MS), move |_| commands.clone())
+    };
+    let usual = std::mem::replace(&mut bench.machine(node).sync_ns, (STALL_NS, STALL_NS));
+    let first = start(bench, increments(&counters, 1));
+    bench.run.pass(STEPPED_DOWN_NS)?;
+    first.stop();
+    let loads = [
+        ("single writes", start(bench, increments(&counters[..1], 1))),
+        ("cross-group writes", start(bench, increments(&counters, 1))),
+        ("reads", start(bench, mget(&counters))),
+    ];
+    bench.run.pass(2 * SECOND)?;
+    for (what, load) in loads {
+        bench.finish(&format!("{what} at the stalled node"), load, REQUEST_TIMEOUT / 10)?;
+    }
+    bench.machine(node).sync_ns = usual;
+    bench.finish("writes from the start of the stall", first, REQUEST_TIMEOUT).map(drop)
 }
