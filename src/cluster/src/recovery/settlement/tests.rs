@@ -1,5 +1,7 @@
 //! Cuts the logs of real maps at every combination of positions, and settles them.
 
+use std::collections::BTreeSet;
+
 use quorate_base::key::Key;
 use quorate_state::command::{
     BatchBuilder, Condition, Content, CopySlots, Expiry, Prepare, ReleaseSlots, Set, Txn,
