@@ -108,7 +108,7 @@ impl Router {
             let last_seen;
             let led_by = self.storage.replicas.get(group).and_then(|replica| replica.status().last_leader());
             let is_down = self.is_down(group);
-            match self.target(group, tried).filter(|&node| !is_down || self.storage.is_alive(node)) {
+            match self.target(group, tried, is_down) {
                 Some(node) => match attempt(node).await {
                     Attempt::Finished(result) => return result,
                     Attempt::Redirect(hint) => {
@@ -153,12 +153,15 @@ impl Router {
 
     /// Returns the node to try: the probable leader, or else the replicas in rotation. Returns `None` if the
     /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
-    /// one.
-    fn target(&self, group: GroupId, tried: usize) -> Option<NodeId> {
+    /// one. For a group that is down, only nodes that are known to be alive are tried, since the others could take
+    /// the whole timeout. That excludes a cached leader that joined without this node's knowledge.
+    fn target(&self, group: GroupId, tried: usize, is_down: bool) -> Option<NodeId> {
+        let is_usable = |node: &NodeId| !is_down || self.storage.is_alive(*node);
         let has_leader =
             || self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some());
         self.presumed_leader(group)
-            .or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
+            .filter(is_usable)
+            .or_else(|| if has_leader() { None } else { self.nth_replica(group, tried).filter(is_usable) })
     }
 
     /// Returns another node that may hold the group or know its leader, a different one for each attempt.
