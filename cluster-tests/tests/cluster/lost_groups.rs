@@ -118,7 +118,7 @@ async fn serve_without(
         }
     }
     for &address in &addresses {
-        let master = redis(address, &["AUTH secret", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"]).await?;
+        let master = redis(address, &["AUTH secret", "SENTINEL GET-MASTER-ADDR-BY-NAME quorate"]).await?;
         let port = if let Value::Array(parts) = &master { parts[1].bulk_text() } else { None };
         ensure!(
             addresses.iter().any(|survivor| port == Some(&survivor.port().to_string())),
