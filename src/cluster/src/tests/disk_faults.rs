@@ -64,8 +64,8 @@ async fn full_disk_rejects_writes_and_serves_reads() {
             "{consistency:?}"
         );
     }
-    let (ok, detail) = disk_check(node);
-    assert!(!ok && detail.contains("full"), "{detail}");
+    // No other node would serve its clients better.
+    assert_eq!(disk_check(node), (true, "full, and no other node has space".into()));
     assert!(node.metrics().contains("\nquorate_disk_full 1\n"), "{}", node.metrics());
     assert!(node.status().nodes().await.unwrap()[0].disk_full.is_some());
     // Metadata writes are still accepted.
@@ -108,6 +108,7 @@ async fn full_disk_transfers_leaderships_and_writes_continue() {
     fill(cluster.at(full)).await;
     let leads = || cluster.at(full).control.storage.replicas.all().iter().any(|replica| replica.leads());
     until("it leads nothing any more", || !leads()).await;
+    until("it is not ready", || disk_check(cluster.at(full)).1.contains("writes are refused")).await;
     cluster.leader(group).await;
     write(cluster.at(full), set("key", "new")).await.unwrap();
     for consistency in ALL {
