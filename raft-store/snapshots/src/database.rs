@@ -18,8 +18,10 @@
 //!   cannot fail.
 //! - A `Db` is not `Sync`, but can be cloned. Clones flush when dropped, so they are all dropped at once.
 //!   Each clone has its own cache, so there are few.
-//! - Opening a database runs the machine-wide `sync` command twice and creates 80 files, so idle databases are
-//!   closed, and only opened to read or write their snapshot.
+//! - Opening a database creates 80 files, so idle databases are closed, and only opened to read or write their
+//!   snapshot. It also runs the machine-wide `sync` command twice, unless the process has cleared its `PATH`.
+//! - The next flush would write the large values of the last leaf again, because further keys join them. Empty
+//!   values are appended before a flush, so that the last leaf has only those.
 //! - Corruption can make sled panic. Panics are caught and converted to errors.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,6 +33,8 @@ use parking_lot::{Condvar, Mutex};
 use quorate_base::blocking::cores;
 use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
 
+use crate::frame::{CHANGES, filler_key};
+
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.
 const LEAF_FANOUT: usize = 4;
@@ -39,6 +43,8 @@ const ZSTD_LEVEL: i32 = -7;
 /// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
 const LOCK_TRIES_MAX: u32 = 100;
+/// The size from which a value is worth moving out of the last leaf, in bytes.
+const LARGE_VALUE_BYTES: usize = 32 << 10;
 
 type Db = sled::Db<LEAF_FANOUT>;
 
@@ -68,6 +74,8 @@ pub(crate) struct Sled {
     /// The clones that no thread uses. `Sled` has no clones at all only once it is closed.
     idle: Mutex<Vec<Db>>,
     returned: Condvar,
+    /// The key of the last large piece, if that is not flushed yet.
+    last_large_key: Option<Vec<u8>>,
 }
 
 impl Sled {
@@ -94,7 +102,7 @@ impl Sled {
     }
 
     fn of(clones: Vec<Db>) -> Self {
-        Self { idle: Mutex::new(clones), returned: Condvar::new() }
+        Self { idle: Mutex::new(clones), returned: Condvar::new(), last_large_key: None }
     }
 
     /// Runs `operation` with an idle clone, waiting for one if necessary.
@@ -144,10 +152,18 @@ impl Database for Sled {
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        if value.len() >= LARGE_VALUE_BYTES && !key.starts_with(CHANGES) {
+            self.last_large_key = Some(key.to_vec());
+        }
         self.with(|db| db.insert(key, value).map(drop))
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        if let Some(key) = self.last_large_key.take() {
+            for number in 1..LEAF_FANOUT as u8 {
+                self.with(|db| db.insert(filler_key(&key, number), &[]).map(drop))?;
+            }
+        }
         self.with(|db| db.flush().map(drop))
     }
 
