@@ -15,6 +15,7 @@
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
+mod search_path;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod thread_cache;
 
@@ -26,6 +27,7 @@ use quorate_base::blocking::runs_inline;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub use self::pool::Allocator;
+pub use self::search_path::clear_search_path;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code, reason = "there is no other way to call it")]

@@ -60,6 +60,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     settings.node.memory_max_ceiling = process_setup::memory_max_ceiling();
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
+    quorate_alloc::clear_search_path();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
     for warning in crate::config::environment_warnings().iter().chain(&redis.warnings) {
