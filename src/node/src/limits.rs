@@ -211,6 +211,8 @@ pub const REPAIR_STALLED_MAX: Duration = Duration::from_secs(3600);
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest id of a cluster in a mirrored state, in bytes. Real ones have 32.
+pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
 /// How often a leader queries the other voters for full disks, which is also the timeout of that query.
 pub const PEER_DISKS_INTERVAL: Duration = Duration::from_millis(500);
 /// Free space, in segments of the log, below which writes of clients are refused. Raft's own entries,

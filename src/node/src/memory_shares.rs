@@ -16,6 +16,7 @@ use quorate_group::{Group, GroupNamespaceQuota, GroupQuotas};
 
 use crate::limits::{SHARE_TOLERANCE_DIVISOR, log_memory_max};
 use crate::metadata::ClusterMetadata;
+use crate::mirror::STAMPS;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
@@ -101,7 +102,23 @@ impl<'a> Shares<'a> {
             bytes_max,
             eviction: self.metadata.eviction_of(DEFAULT_NAMESPACE),
             namespaces,
+            stamp_owners: self.stamp_owners(),
         })
+    }
+
+    /// Returns the namespaces of mirror stamps that count towards the quota of their keys' namespace. An operator can
+    /// exempt one by giving it a quota of its own.
+    fn stamp_owners(&self) -> BTreeMap<NamespaceId, NamespaceId> {
+        let has_quota =
+            |id| self.metadata.settings.get(&id).is_some_and(|own| own.memory_max_bytes.is_some());
+        let mut owners = BTreeMap::new();
+        for (name, &stamps) in &self.metadata.namespaces {
+            let owner = name.strip_suffix(STAMPS).and_then(|owner| self.metadata.namespace(owner));
+            owners.extend(
+                owner.filter(|&owner| has_quota(owner) && !has_quota(stamps)).map(|owner| (stamps, owner)),
+            );
+        }
+        owners
     }
 }
 

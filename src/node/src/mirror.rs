@@ -30,7 +30,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::errors::invalid_value;
-use crate::limits::{MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
+use crate::limits::{
+    MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
+};
 use crate::{Node, Read, ReadOk};
 
 /// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
@@ -441,7 +443,11 @@ fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {
 }
 
 fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
-    Ok(StateRank { time_ms: input.u64()?, cluster: input.bytes()?, version: input.varint()? })
+    let rank = StateRank { time_ms: input.u64()?, cluster: input.bytes()?, version: input.varint()? };
+    if rank.cluster.len() > MIRROR_CLUSTER_ID_BYTES_MAX {
+        return Err(DecodeError::Invalid("cluster id, which may have at most 64 bytes"));
+    }
+    Ok(rank)
 }
 
 const FORMAT_VERSION: u8 = 1;

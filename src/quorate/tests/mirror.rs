@@ -1,5 +1,6 @@
 //! Two clusters that mirror each other, and mirrors to other destinations. `cluster-tests/compat/migration` has a real Redis.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use quorate_client::{
     Client, ClientError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, Put, StateParts,
 };
-use quorate_node::{MirroredState, PartAssembler, decode_states};
+use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
 use quorate_util::clock;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -199,6 +200,40 @@ async fn rejected_key_is_reported_and_does_not_stop_the_others() {
     from.put("other", "1").await.unwrap();
     pair.agree("other", Some("1")).await;
     assert!(!task.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tombstones_count_towards_the_quota_of_their_namespace() {
+    const QUOTA_BYTES: usize = 1 << 20;
+    const KEY_BYTES: usize = 10_000;
+    let cluster = Cluster::single().await;
+    let node = &cluster.servers[0].node;
+    let merge = async |namespace: &str, first: usize, cluster_id: &'static [u8]| {
+        let rank = StateRank { time_ms: 1, cluster: Bytes::from_static(cluster_id), version: 1 };
+        let deletion =
+            |number| (format!("{number:KEY_BYTES$}").into(), MirroredState::Deleted(rank.clone(), 1));
+        let encoded = quorate_node::encode_states(&(first..first + 10).map(deletion).collect::<Vec<_>>());
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+        node.mirror().merge(namespace, &rank.cluster, decode_states(encoded.into())?, deadline).await
+    };
+    for eviction in ["none", "allkeys-s3-fifo"] {
+        let settings = format!(r#"{{"memory_max_bytes":{QUOTA_BYTES},"eviction":"{eviction}"}}"#);
+        cluster.client(0).put(&format!("/v1/namespaces/{eviction}"), &settings).await.json(200);
+        let too_long = merge(eviction, 0, &[b'x'; 65]).await.unwrap_err();
+        assert!(too_long.detail.contains("at most 64 bytes"), "{too_long}");
+        // The quotas of a new namespace take effect after a moment, so deletions are sent until they do.
+        let sent = Cell::new(0);
+        eventually("the tombstones are refused or evicted", async || {
+            let merged = merge(eviction, sent.replace(sent.get() + 10), b"other").await;
+            if eviction == "none" {
+                return merged.err().map(|error| assert!(error.detail.contains("quota"), "{error}"));
+            }
+            let stamps = cluster.client(0).get(&format!("/v1/namespaces/{eviction}.mirror")).await.json(200);
+            let stored = stamps["keys"].as_u64().unwrap() as usize;
+            (sent.get() * KEY_BYTES > 2 * QUOTA_BYTES && stored * KEY_BYTES <= QUOTA_BYTES).then_some(())
+        })
+        .await;
+    }
 }
 
 /// A destination without conflict resolution, which keeps the length of each value.

@@ -26,11 +26,11 @@ use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::{Mutex, RwLock};
 use policy::{Candidate, EvictionContext, choose};
-use quorate_base::key::NamespaceId;
+use quorate_base::key::{FILL_LEASES, NamespaceId};
 use quorate_base::slot::SLOTS;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_state::command::{Command, Evict, Victim};
-use quorate_state::map::{EvictionCandidate, Position, TtlMap};
+use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
 use tokio::time::Instant;
 
 use crate::limits::{
@@ -49,6 +49,8 @@ pub struct GroupQuotas {
     pub eviction: EvictionPolicy,
     /// The namespaces with settings of their own.
     pub namespaces: BTreeMap<NamespaceId, GroupNamespaceQuota>,
+    /// The namespaces in which mirrors store their stamps, each with the namespace whose memory quota they count towards.
+    pub stamp_owners: BTreeMap<NamespaceId, NamespaceId>,
 }
 
 /// A group's share of one namespace's quota.
@@ -73,13 +75,44 @@ impl Default for GroupQuotas {
             bytes_max: u64::MAX,
             eviction: EvictionPolicy::None,
             namespaces: BTreeMap::new(),
+            stamp_owners: BTreeMap::new(),
         }
     }
 }
 
 impl GroupQuotas {
     fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
-        self.namespaces.get(&namespace).map_or(self.eviction, |own| own.eviction)
+        self.namespaces.get(&self.owner_of(namespace)).map_or(self.eviction, |own| own.eviction)
+    }
+
+    /// Returns the namespace whose memory quota and eviction policy apply to the keys of this one.
+    fn owner_of(&self, namespace: NamespaceId) -> NamespaceId {
+        let namespace = namespace & !FILL_LEASES;
+        self.stamp_owners.get(&namespace).copied().unwrap_or(namespace)
+    }
+
+    /// Returns the namespaces in which the server stores records about the keys of `owner`.
+    fn companions(&self, owner: NamespaceId) -> impl Iterator<Item = NamespaceId> {
+        let stamps = self.stamp_owners.iter().filter(move |(_, of)| **of == owner);
+        stamps.map(|(&stamps, _)| stamps).chain([owner | FILL_LEASES])
+    }
+
+    fn companion_bytes(&self, map: &TtlMap, owner: NamespaceId) -> u64 {
+        self.companions(owner).map(|namespace| map.quota_usage(namespace).bytes).sum()
+    }
+
+    /// Returns the usage that counts towards the quotas of a namespace. Its companions count as bytes, but not as keys.
+    fn usage(&self, map: &TtlMap, owner: NamespaceId) -> Usage {
+        let own = map.quota_usage(owner);
+        Usage { bytes: own.bytes + self.companion_bytes(map, owner), ..own }
+    }
+
+    /// Returns from which namespace to evict for the quota of `owner`: the largest that may have evictable keys.
+    fn evicted_for(&self, map: &TtlMap, owner: NamespaceId) -> Option<NamespaceId> {
+        let usages =
+            self.companions(owner).chain([owner]).map(|namespace| (namespace, map.quota_usage(namespace)));
+        let evictable = usages.filter(|(_, usage)| self.eviction_of(owner).can_evict(usage.expiring > 0));
+        evictable.max_by_key(|(_, usage)| usage.bytes).map(|(namespace, _)| namespace)
     }
 
     /// Returns `false` if the key counts alone show that no key may be evicted.
@@ -92,7 +125,7 @@ impl GroupQuotas {
     fn are_near(&self, map: &TtlMap) -> bool {
         let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
         let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
-            let count = map.keyspace().namespace_usage(*namespace);
+            let count = self.usage(map, *namespace);
             is_near(count.keys, own.keys_max) || is_near(count.bytes, own.bytes_max)
         };
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
@@ -119,9 +152,12 @@ impl GroupQuotas {
         let total =
             Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
         let own = self.namespaces.iter().filter_map(|(&namespace, own)| {
-            let count = map.quota_usage(namespace);
+            let count = self.usage(map, namespace);
             let bytes = count.bytes.saturating_sub(scaled(own.bytes_max));
             let excess = Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) };
+            if excess.keys == 0 && bytes > 0 {
+                return Some((Some(self.evicted_for(map, namespace)?), excess));
+            }
             own.eviction.can_evict(count.expiring > 0).then_some((Some(namespace), excess))
         });
         [(None, total)].into_iter().chain(own).filter(|(_, excess)| !excess.is_zero()).collect()

@@ -8,6 +8,7 @@ use quorate_state::command::{Command, Growth};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 
 use super::{Evictor, GroupQuotas};
+use crate::limits::COMPANION_RESERVE_DIVISOR;
 
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 
@@ -20,21 +21,30 @@ impl GroupQuotas {
 
     pub(super) fn has_full_namespace(&self, map: &TtlMap, stuck: &StuckQuotas) -> bool {
         self.namespaces.iter().any(|(&namespace, own)| {
-            let usage = map.quota_usage(namespace);
+            let usage = self.usage(map, namespace);
+            let has_full_companion = || {
+                self.companion_bytes(map, namespace) >= own.bytes_max / COMPANION_RESERVE_DIVISOR
+                    && self.companions(namespace).any(|companion| !self.evicts_from(map, companion, stuck))
+            };
             (usage.bytes >= own.bytes_max || usage.keys >= own.keys_max)
-                && !self.evicts_from(map, namespace, stuck)
+                && (!self.evicts_from(map, namespace, stuck) || has_full_companion())
         })
     }
 
     fn refusal(&self, map: &TtlMap, key: &Key, stored_slots: u64, stuck: &StuckQuotas) -> Option<String> {
-        let own = self.namespaces.get(&key.namespace())?;
+        let owner = self.owner_of(key.namespace());
+        let own = self.namespaces.get(&owner)?;
         if self.evicts_from(map, key.namespace(), stuck) {
             return None;
         }
-        let usage = map.quota_usage(key.namespace());
+        let usage = self.usage(map, owner);
         let bytes_max = self.scaled(own.bytes_max, stored_slots);
         let keys_max = self.scaled(own.keys_max, stored_slots);
-        let is_new = || !matches!(map.get_part(key, &ValuePart::Metadata), Lookup::Hit(_));
+        let is_companion = owner != key.namespace();
+        if is_companion && self.companion_bytes(map, owner) < bytes_max / COMPANION_RESERVE_DIVISOR {
+            return None;
+        }
+        let is_new = || !is_companion && !matches!(map.get_part(key, &ValuePart::Metadata), Lookup::Hit(_));
         let (used, max, unit, setting) = if usage.bytes >= bytes_max {
             (usage.bytes, bytes_max, "bytes", "memory-max")
         } else if usage.keys >= keys_max && is_new() {
