@@ -50,3 +50,10 @@ pub const IMPORT_FUNCTION_ARGUMENTS_MAX: usize = 3;
 pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;
 /// Default number of keys in a report of hot or big keys.
 pub const REPORTED_KEYS_DEFAULT: usize = 20;
+
+/// The length from which a request body waits for room in the client buffers before it is read, in bytes.
+pub(crate) const HTTP_QUEUED_BODY_BYTES_MIN: usize = 64 << 10;
+/// Such bodies may take the limit of the client buffers divided by this number.
+pub(crate) const HTTP_QUEUED_BODIES_DIVISOR: usize = 2;
+/// How long one of them waits at most.
+pub(crate) const HTTP_BODY_WAIT_MAX: Duration = Duration::from_secs(2);

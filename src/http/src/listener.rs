@@ -32,10 +32,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::limits::{HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
+use crate::limits::{
+    HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_QUEUED_BODIES_DIVISOR, HTTP_QUEUED_BODY_BYTES_MIN,
+    HTTP_STOP_TIMEOUT,
+};
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
 use crate::middleware::auth::Remote;
+use crate::middleware::body_queue::BodyQueue;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
@@ -53,6 +57,7 @@ pub struct ServedRoutes {
     started: OnceLock<InstrumentedRouter>,
     metrics: Arc<HttpMetrics>,
     admission: Arc<Admission>,
+    bodies: BodyQueue,
 }
 
 impl ServedRoutes {
@@ -63,7 +68,14 @@ impl ServedRoutes {
         let during_startup =
             InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
         let admission = Admission::new(connections_max, CLIENT_GRACE_PERIOD);
-        Self { starting, during_startup, started: OnceLock::new(), metrics, admission }
+        Self {
+            starting,
+            during_startup,
+            started: OnceLock::new(),
+            metrics,
+            admission,
+            bodies: BodyQueue::default(),
+        }
     }
 
     /// Builds the routes of the started node now. Otherwise the first request does, and a panic there ends only
@@ -219,6 +231,14 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
     let (parts, body) = request.into_parts();
+    let length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let _admitted = if length >= HTTP_QUEUED_BODY_BYTES_MIN {
+        let bytes_max = routes.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
+        // Boxing keeps the timer out of the future of every request.
+        Some(Box::pin(routes.bodies.admit(length, bytes_max)).await)
+    } else {
+        None
+    };
     let (body, _charge) = if body.is_end_stream() {
         (Body::empty(), None)
     } else {

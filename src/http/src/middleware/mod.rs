@@ -2,6 +2,7 @@
 //! and metrics.
 
 pub(crate) mod auth;
+pub(crate) mod body_queue;
 pub(crate) mod client_memory;
 pub(crate) mod csrf;
 pub(crate) mod inputs;
