@@ -39,9 +39,9 @@ pub use log_store::{GroupLog, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]
 pub use runtime::Runtime;
 pub use state_machine::{
-    ApplyObserver, CommitGuard, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, Leaderships,
-    LiveInstall, SharedMap, SnapshotPin, SnapshotPreloads, replay_offline, snapshot_history, snapshot_meta,
-    stored_meta,
+    ApplyObserver, CommitGuard, CopyGate, FrozenReader, GroupSnapshot, GroupSnapshotBuilder,
+    GroupStateMachine, Leaderships, LiveInstall, SharedMap, SnapshotPin, SnapshotPreloads, replay_offline,
+    snapshot_history, snapshot_meta, stored_meta,
 };
 pub use types::*;
 

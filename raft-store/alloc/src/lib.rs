@@ -14,6 +14,8 @@
 //! 370 with a fixed threshold. Other C libraries are not tuned.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod glibc;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
 mod search_path;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -29,47 +31,45 @@ use quorate_base::blocking::runs_inline;
 pub use self::pool::Allocator;
 pub use self::search_path::clear_search_path;
 
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[allow(unsafe_code, reason = "there is no other way to call it")]
-mod glibc {
-    use std::ffi::c_int;
-
-    /// The parameters of `mallopt`, from `malloc.h`.
-    pub(super) const M_TRIM_THRESHOLD: c_int = -1;
-    pub(super) const M_TOP_PAD: c_int = -2;
-    pub(super) const M_MMAP_THRESHOLD: c_int = -3;
-
-    unsafe extern "C" {
-        pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
-        pub(super) safe fn malloc_trim(pad: usize) -> c_int;
-        pub(super) safe fn malloc(bytes: usize) -> *mut u8;
-        pub(super) safe fn calloc(count: usize, bytes: usize) -> *mut u8;
-        pub(super) fn realloc(block: *mut u8, bytes: usize) -> *mut u8;
-        pub(super) fn free(block: *mut u8);
-        pub(super) fn malloc_usable_size(block: *mut u8) -> usize;
-    }
-}
-
 /// The mmap threshold in bytes. Blocks of this size get their own pages, which are released when they are
 /// freed.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const LARGE_BLOCK_BYTES: usize = 128 << 10;
-/// The trim threshold and top pad: the free bytes retained at the end of a heap, and the amount by which it
-/// grows. With less, buffer churn costs 25% more CPU time per 100 KB value.
+/// The trim threshold: the most free bytes that are retained at the end of a heap. With less, buffer churn costs
+/// 25% more CPU time per 100 KB value.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const HEAP_END_BYTES: (std::ffi::c_int, std::ffi::c_int) = (8 << 20, 1 << 20);
+const HEAP_END_BYTES_MAX: usize = 8 << 20;
+/// The amount by which a heap grows.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+const HEAP_STEP_BYTES: usize = 1 << 20;
 
-/// Fixes glibc's mmap and trim thresholds, to keep large blocks off the heap. A server calls this early at
-/// startup.
-pub fn configure_malloc() {
+/// Tunes the allocator. A server calls this before it starts other threads.
+///
+/// The pool of large blocks and the end of each heap retain at most `cache_bytes` of freed memory. `heaps_max`
+/// limits the number of glibc's arenas. Memory that is freed in one arena is useless to the threads of the others,
+/// so a map that loader threads have built would take up to twice its size while requests replace its entries.
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), expect(unused_variables))]
+pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for (parameter, value) in [
-        (glibc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES as std::ffi::c_int),
-        (glibc::M_TRIM_THRESHOLD, HEAP_END_BYTES.0),
-        (glibc::M_TOP_PAD, HEAP_END_BYTES.1),
-    ] {
-        glibc::mallopt(parameter, value);
+    {
+        pool::limit(cache_bytes);
+        glibc::set(glibc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES);
+        glibc::set(glibc::M_TRIM_THRESHOLD, cache_bytes.clamp(2 * HEAP_STEP_BYTES, HEAP_END_BYTES_MAX));
+        glibc::set(glibc::M_TOP_PAD, HEAP_STEP_BYTES);
+        if let Some(heaps_max) = heaps_max {
+            glibc::set(glibc::M_ARENA_MAX, heaps_max);
+        }
     }
+}
+
+/// Returns the bytes that [`Allocator`] has handed out or caches. Unlike the resident size, they decrease as soon
+/// as memory is freed. Returns 0 if the process uses another allocator.
+pub fn allocated_bytes() -> u64 {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if !runs_inline() {
+        return glibc::allocated_bytes();
+    }
+    0
 }
 
 /// Frees the small blocks that [`Allocator`] caches for this thread, and the pooled large blocks unless one
@@ -111,7 +111,7 @@ pub fn trim_incrementally(mut free: impl FnMut() -> bool) {
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         {
             thread_cache::free_cached();
-            glibc::malloc_trim(0);
+            glibc::trim();
         }
         if !more {
             break;

@@ -40,6 +40,7 @@ unsafe impl Send for PooledBlock {}
 struct BlockPool {
     blocks: [PooledBlock; BLOCKS_MAX],
     count: usize,
+    bytes_max: usize,
     /// Whether a block was reused since the last call of [`free_unused`].
     recently_used: bool,
 }
@@ -55,6 +56,7 @@ impl BlockPool {
     const NONE: Self = Self {
         blocks: [PooledBlock { start: ptr::null_mut(), bytes: 0 }; BLOCKS_MAX],
         count: 0,
+        bytes_max: BYTES_MAX,
         recently_used: false,
     };
 
@@ -70,10 +72,10 @@ impl BlockPool {
     }
 
     /// Adds a block. If the pool is full, evicts and returns the oldest block instead, and the caller
-    /// retries.
+    /// retries. An empty pool accepts any block.
     fn add(&mut self, block: PooledBlock) -> Option<PooledBlock> {
         let bytes: usize = self.blocks[..self.count].iter().map(|block| block.bytes).sum();
-        if self.count == BLOCKS_MAX || bytes + block.bytes > BYTES_MAX {
+        if self.count == BLOCKS_MAX || self.count > 0 && bytes + block.bytes > self.bytes_max {
             return Some(self.remove(0));
         }
         self.blocks[self.count] = block;
@@ -121,7 +123,7 @@ fn reuse(bytes: usize) -> Option<*mut u8> {
 unsafe fn return_to_pool(start: *mut u8) {
     // SAFETY: callers guarantee that this block and the pooled ones are unused `malloc` blocks.
     unsafe {
-        let block = PooledBlock { start, bytes: glibc::malloc_usable_size(start) };
+        let block = PooledBlock { start, bytes: glibc::usable_bytes(start) };
         // The closure releases the lock before a block is freed.
         let add = || lock_pool().add(block);
         while let Some(oldest) = add() {
@@ -130,13 +132,19 @@ unsafe fn return_to_pool(start: *mut u8) {
     }
 }
 
+/// Lowers the total size of the pooled blocks.
+pub(crate) fn limit(bytes: usize) {
+    lock_pool().bytes_max = bytes.min(BYTES_MAX);
+}
+
 /// Frees all pooled blocks, unless one was reused since the last call.
 pub(crate) fn free_unused() {
     let mut pool = lock_pool();
     if std::mem::take(&mut pool.recently_used) {
         return;
     }
-    let BlockPool { blocks, count, .. } = std::mem::replace(&mut *pool, BlockPool::NONE);
+    let blocks = pool.blocks;
+    let count = std::mem::take(&mut pool.count);
     drop(pool);
     // SAFETY: the pooled blocks are from `malloc`, and nothing else refers to them.
     blocks[..count].iter().for_each(|block| unsafe { glibc::free(block.start) });
@@ -188,7 +196,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
         let bytes = layout.size();
         let Some(start) = is_reused(bytes).then(|| reuse(bytes)).flatten() else {
-            return glibc::calloc(thread_cache::rounded(bytes), 1);
+            return glibc::calloc(thread_cache::rounded(bytes));
         };
         unsafe { start.write_bytes(0, bytes) };
         start
@@ -209,7 +217,7 @@ unsafe impl GlobalAlloc for Allocator {
             if layout.align() > MALLOC_ALIGN {
                 return System.realloc(start, layout, bytes);
             }
-            if is_reused(bytes) && fits(glibc::malloc_usable_size(start), bytes) {
+            if is_reused(bytes) && fits(glibc::usable_bytes(start), bytes) {
                 return start;
             }
             // Copying is cheaper than mapping new pages or taking glibc's lock.
@@ -298,7 +306,7 @@ mod tests {
                 };
                 if let Some((start, layout)) = blocks[at] {
                     let needed = if layout.align() > MALLOC_ALIGN { bytes } else { thread_cache::rounded(bytes) };
-                    let usable = unsafe { glibc::malloc_usable_size(start) };
+                    let usable = unsafe { glibc::usable_bytes(start) };
                     prop_assert!(usable >= needed);
                     unsafe { start.write_bytes(at as u8 + 1, bytes) };
                 }

@@ -198,9 +198,6 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 /// The snapshot bytes that are written before the snapshot store flushes on its own. The log's next write may
 /// wait until they are on the disk.
 pub const SNAPSHOT_UNFLUSHED_BYTES_MAX: usize = 2 << 20;
-/// The most written snapshot bytes that all volumes keep in memory in total. Beyond this, a volume is closed
-/// to free its share, and reopened.
-pub const SNAPSHOT_RESIDENT_BYTES_MAX: usize = 32 << 20;
 /// The number of volumes that stay open at startup between being inspected and being read. Each uses about 80
 /// file descriptors.
 pub const SNAPSHOT_VOLUMES_OPEN: usize = 4;
@@ -212,11 +209,9 @@ pub const SNAPSHOT_READ_BUFFER_BYTES_MIN: usize = 8 << 20;
 pub const SNAPSHOT_CACHE_BYTES: usize = 8 << 20;
 /// The most threads that read a volume at once. There are never more of them than cores.
 pub const SNAPSHOT_READERS_MAX: usize = 4;
-/// The disk space in bytes that snapshots leave free for volume metadata and the WAL.
-pub const SNAPSHOT_RESERVED_SPACE_BYTES: u64 = 16 << 20;
 /// How many times a process may abandon a volume with unflushed writes after the disk filled up. Each
 /// abandoned volume leaks about 80 file descriptors and its memory. The memory limit is halved each time,
-/// down to an eighth, so all abandoned volumes retain less than three times `SNAPSHOT_RESIDENT_BYTES_MAX`.
+/// down to an eighth, so all abandoned volumes retain less than three times that limit.
 /// After that, no snapshots are written until a restart.
 pub const SNAPSHOT_ABANDONED_MAX: u32 = 8;
 /// The assumed ratio of a map's memory use to the size of its first snapshot, for estimating the disk space
@@ -225,9 +220,16 @@ pub const SNAPSHOT_MEMORY_RATIO: u64 = 2;
 /// How many times a replica tries to install a received snapshot, a second apart, while the disk is full or
 /// the stored snapshot is corrupt.
 pub const SNAPSHOT_INSTALL_TRIES_MAX: u32 = 60;
-/// The bytes of log entries replayed in one batch at startup. One more batch is decoded and one more read
-/// concurrently. One group per core starts at a time, and each uses this much.
+/// The most bytes of log entries replayed in one batch at startup. One more batch is decoded and one more read
+/// concurrently.
 pub const REPLAY_BATCH_BYTES: u64 = 8 << 20;
+/// The bytes that one command may copy while a snapshot is written: the page of its key, and that of an evicted key.
+pub const COPIED_BYTES_PER_COMMAND: u64 = 8 << 10;
+/// The longest time for which one log entry waits for a snapshot to release memory, in ms. It is well below the time
+/// after which a leader that applies nothing steps down.
+pub const COPY_WAIT_MS_MAX: u64 = 2000;
+/// How often that entry checks the memory, in ms.
+pub const COPY_WAIT_POLL_MS: u64 = 2;
 /// The bytes of a map that are freed before the memory is released to the OS. Releasing it blocks other
 /// allocations for a few milliseconds.
 pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;

@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 #[cfg(any(test, feature = "simulation"))]
 use parking_lot::Mutex;
-use quorate_base::limits::{
-    SNAPSHOT_ABANDONED_MAX, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX,
-};
+use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
 use crate::Result;
 use crate::database::Database;
-use crate::disk_full::{FreeSpace, with_reserve};
+use crate::disk_full::FreeSpace;
 use crate::error::SnapshotError;
+use crate::limits::SnapshotLimits;
 
 /// The memory limits are halved each time a database is abandoned, at most this many times.
 const HALVINGS_MAX: u32 = 3;
@@ -46,6 +45,7 @@ pub(crate) trait VolumeBackend: Send + Sync {
 /// The state that all volumes of a store share.
 pub(crate) struct SnapshotDisk {
     pub(crate) backend: Box<dyn VolumeBackend>,
+    pub(crate) limits: SnapshotLimits,
     pub(crate) free_space: FreeSpace,
     /// The error that permanently disabled the store's reads and writes, if any.
     closed: OnceLock<String>,
@@ -54,18 +54,22 @@ pub(crate) struct SnapshotDisk {
     abandoned: AtomicU32,
     /// The written bytes that open databases keep in memory.
     pub(crate) resident: AtomicUsize,
+    /// The bytes that they have read, which they keep too.
+    pub(crate) cached: AtomicUsize,
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) injected: Mutex<(u32, io::ErrorKind)>,
 }
 
 impl SnapshotDisk {
-    pub(crate) fn new(backend: Box<dyn VolumeBackend>) -> Self {
+    pub(crate) fn new(backend: Box<dyn VolumeBackend>, limits: SnapshotLimits) -> Self {
         Self {
             backend,
-            free_space: FreeSpace::default(),
+            limits,
+            free_space: FreeSpace::new(limits.reserved_bytes),
             closed: OnceLock::new(),
             abandoned: AtomicU32::new(0),
             resident: AtomicUsize::new(0),
+            cached: AtomicUsize::new(0),
             #[cfg(any(test, feature = "simulation"))]
             injected: Mutex::new((0, io::ErrorKind::Other)),
         }
@@ -84,11 +88,11 @@ impl SnapshotDisk {
     }
 
     pub(crate) fn resident_max(&self) -> usize {
-        SNAPSHOT_RESIDENT_BYTES_MAX >> self.halvings()
+        self.limits.write_cache_bytes >> self.halvings()
     }
 
     pub(crate) fn unflushed_max(&self) -> usize {
-        SNAPSHOT_UNFLUSHED_BYTES_MAX >> self.halvings()
+        SNAPSHOT_UNFLUSHED_BYTES_MAX.min(self.limits.write_cache_bytes / 2) >> self.halvings()
     }
 
     /// Fails if an earlier write failed for a reason other than a full disk or corruption, which leaves the
@@ -103,7 +107,7 @@ impl SnapshotDisk {
         self.check_health()?;
         self.free_space.ensure(self.backend.free(), bytes)?;
         if self.abandoned.load(Ordering::Relaxed) > 0 {
-            let tried = self.backend.probe_space(with_reserve(bytes));
+            let tried = self.backend.probe_space(self.free_space.with_reserve(bytes));
             tried.map_err(|error| self.failed("probing free space", false, error))?;
         }
         Ok(())

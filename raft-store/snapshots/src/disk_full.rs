@@ -9,10 +9,10 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::limits::SNAPSHOT_RESERVED_SPACE_BYTES;
 
 use crate::Result;
 use crate::error::SnapshotError;
+use crate::limits::disk_bytes_for;
 
 /// At maximum backoff on a full disk, one write attempt in this many is allowed.
 const ATTEMPT_INTERVAL_MAX: u32 = 64;
@@ -26,26 +26,30 @@ enum Shortage {
 
 /// Tracks the free space on the store's disk. In all methods, `free` is the free space that the file system
 /// currently reports, if any.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct FreeSpace {
+    reserved_bytes: u64,
     shortage: Mutex<Option<Shortage>>,
     /// The number of consecutive write attempts whose estimated size exceeded the free space.
     too_large: AtomicU32,
 }
 
-/// Returns the free space needed to write `bytes`. sled stores values in fixed-size slots, which adds up to
-/// 50%.
-pub(crate) fn with_reserve(bytes: u64) -> u64 {
-    (bytes / 2).saturating_mul(3).saturating_add(SNAPSHOT_RESERVED_SPACE_BYTES)
-}
-
 impl FreeSpace {
+    pub(crate) fn new(reserved_bytes: u64) -> Self {
+        Self { reserved_bytes, shortage: Mutex::default(), too_large: AtomicU32::new(0) }
+    }
+
+    /// Returns the free space needed to write `bytes`.
+    pub(crate) fn with_reserve(&self, bytes: u64) -> u64 {
+        disk_bytes_for(bytes).saturating_add(self.reserved_bytes)
+    }
+
     /// Fails unless `bytes` fit with some headroom. For optional writes: a shortage is not recorded.
     pub(crate) fn fits(&self, free: Option<u64>, bytes: u64) -> Result<()> {
         if let Some(Shortage::Permanent { reason }) = &*self.shortage.lock() {
             return Err(SnapshotError::Full(reason.clone()));
         }
-        let needed = with_reserve(bytes);
+        let needed = self.with_reserve(bytes);
         match free {
             Some(free) if free < needed => {
                 Err(SnapshotError::Full(format!("{free} bytes are free, but {needed} are needed")))
@@ -58,7 +62,7 @@ impl FreeSpace {
     /// users of the disk see it.
     pub(crate) fn ensure(&self, free: Option<u64>, bytes: u64) -> Result<()> {
         self.fits(free, bytes).inspect_err(|error| {
-            let (needed, mut shortage) = (with_reserve(bytes), self.shortage.lock());
+            let (needed, mut shortage) = (self.with_reserve(bytes), self.shortage.lock());
             if matches!(*shortage, None | Some(Shortage::Predicted { .. })) {
                 *shortage = Some(Shortage::Predicted { needed, reason: error.to_string() });
             }
@@ -88,9 +92,9 @@ impl FreeSpace {
         let over = match &*shortage {
             None | Some(Shortage::Permanent { .. }) => false,
             Some(Shortage::Predicted { needed, .. }) => free.is_none_or(|free| free >= *needed),
-            Some(Shortage::Observed { free: then, .. }) => free
-                .zip(*then)
-                .is_some_and(|(now, then)| now >= then.saturating_add(SNAPSHOT_RESERVED_SPACE_BYTES)),
+            Some(Shortage::Observed { free: then, .. }) => {
+                free.zip(*then).is_some_and(|(now, then)| now >= then.saturating_add(self.reserved_bytes))
+            }
         };
         if over {
             *shortage = None;
@@ -129,11 +133,11 @@ impl FreeSpace {
 mod tests {
     use super::*;
 
-    const HEADROOM: u64 = SNAPSHOT_RESERVED_SPACE_BYTES;
+    const HEADROOM: u64 = 16 << 20;
 
     #[test]
     fn predicted_shortage_ends_when_space_is_free() {
-        let free_space = FreeSpace::default();
+        let free_space = FreeSpace::new(HEADROOM);
         assert!(free_space.ensure(Some(HEADROOM + 14), 10).is_err());
         assert!(free_space.full(Some(HEADROOM + 14)).is_some());
         assert_eq!(free_space.full(Some(HEADROOM + 15)), None);
@@ -142,7 +146,7 @@ mod tests {
 
     #[test]
     fn oversized_write_is_postponed_without_marking_the_disk_full() {
-        let (free_space, free) = (FreeSpace::default(), Some(HEADROOM + 14));
+        let (free_space, free) = (FreeSpace::new(HEADROOM), Some(HEADROOM + 14));
         let admitted: Vec<u32> = (1..=200).filter(|_| free_space.admits(free, 10)).collect();
         assert_eq!(admitted, [64, 128, 192]);
         assert!(free_space.fits(free, 10).is_err());
@@ -154,7 +158,7 @@ mod tests {
 
     #[test]
     fn observed_shortage_backs_off_exponentially() {
-        let (free_space, free) = (FreeSpace::default(), Some(1 << 40));
+        let (free_space, free) = (FreeSpace::new(HEADROOM), Some(1 << 40));
         free_space.record_disk_full(free, "quota");
         let admitted: Vec<u32> = (1..=200).filter(|_| free_space.admits(free, 1)).collect();
         assert_eq!(admitted, [1, 2, 4, 8, 16, 32, 64, 128, 192]);
@@ -169,7 +173,7 @@ mod tests {
 
     #[test]
     fn permanent_shortage_never_ends() {
-        let free_space = FreeSpace::default();
+        let free_space = FreeSpace::new(HEADROOM);
         free_space.disable_writes("given up too often");
         free_space.record_write();
         free_space.record_disk_full(None, "quota");
@@ -179,7 +183,7 @@ mod tests {
 
     #[test]
     fn no_shortage_is_predicted_when_free_space_is_unknown() {
-        let free_space = FreeSpace::default();
+        let free_space = FreeSpace::new(HEADROOM);
         assert!(free_space.admits(None, u64::MAX));
         free_space.record_disk_full(None, "full");
         assert!(free_space.full(None).is_some());

@@ -28,6 +28,7 @@ mod error;
 #[cfg(any(test, feature = "simulation"))]
 pub mod fault_injection;
 mod frame;
+mod limits;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ use directory::SnapshotDir;
 use disk::{SnapshotDisk, VolumeBackend};
 pub use error::{CorruptReason, SnapshotError};
 use frame::StoreChange;
+pub use limits::{SnapshotLimits, disk_bytes_for};
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::limits::SNAPSHOT_VOLUMES_OPEN;
@@ -117,17 +119,22 @@ impl SnapshotStore {
     /// Opens the store in the directory `path`, creating it if necessary. A volume with corrupt database
     /// files is quarantined and logged; its groups must then get their snapshots from peers.
     pub fn open(path: impl AsRef<Path>) -> Result<Self> {
-        Self::open_at(Box::new(SnapshotDir::lock(path.as_ref())?))
+        Self::open_with(path, SnapshotLimits::default())
+    }
+
+    /// Opens the store like [`Self::open`], within these limits.
+    pub fn open_with(path: impl AsRef<Path>, limits: SnapshotLimits) -> Result<Self> {
+        Self::open_at(Box::new(SnapshotDir::lock(path.as_ref())?), limits)
     }
 
     /// Opens the store on an in-memory disk with fault injection.
     #[cfg(any(test, feature = "simulation"))]
     pub fn open_simulated(disk: &fault_injection::FaultySnapshots) -> Result<Self> {
-        Self::open_at(Box::new(disk.clone()))
+        Self::open_at(Box::new(disk.clone()), SnapshotLimits::default())
     }
 
-    fn open_at(backend: Box<dyn VolumeBackend>) -> Result<Self> {
-        let disk = Arc::new(SnapshotDisk::new(backend));
+    fn open_at(backend: Box<dyn VolumeBackend>, limits: SnapshotLimits) -> Result<Self> {
+        let disk = Arc::new(SnapshotDisk::new(backend, limits));
         let mut state = StoreState::default();
         for number in disk.backend.volumes()? {
             let volume = Volume::new(number, disk.clone());
@@ -150,6 +157,11 @@ impl SnapshotStore {
         let last = state.current.values().map(|current| current.order).max().unwrap_or(0);
         let (next, changing, state) = (AtomicU64::new(last + 1), Mutex::default(), Mutex::new(state));
         Ok(Self(Arc::new(StoreShared { disk, next, change_lock: changing, state })))
+    }
+
+    /// Returns the limits with which the store was opened.
+    pub fn limits(&self) -> SnapshotLimits {
+        self.0.disk.limits
     }
 
     /// Begins a snapshot of `group`.

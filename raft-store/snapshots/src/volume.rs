@@ -61,13 +61,22 @@ impl Volume {
     }
 
     /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
-    /// `cache_bytes_max` bytes read, to drop sled's cache.
+    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all volumes together exceed their limit.
     pub(crate) fn get(&self, key: &[u8], cache_bytes_max: usize) -> Result<Option<Bytes>> {
         let value = self.read(|database| database.get(key))?;
         let bytes = value.as_ref().map_or(0, Bytes::len);
-        let before = self.read.fetch_add(bytes, Ordering::Relaxed);
-        if before < cache_bytes_max && before + bytes >= cache_bytes_max {
-            self.close_if_flushed()?;
+        let all = self.disk.cached.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        self.read.fetch_add(bytes, Ordering::Relaxed);
+        let all_max = self.disk.limits.read_cache_bytes;
+        // A volume that has read little would reopen for every chunk, while another one uses the cache.
+        let bytes_max = if all < all_max { cache_bytes_max } else { cache_bytes_max.min(all_max / 4) };
+        let is_over = || self.read.load(Ordering::Relaxed) >= bytes_max;
+        if is_over() {
+            let mut state = self.state.write();
+            // Another reader may have closed it meanwhile.
+            if is_over() && state.unflushed == 0 {
+                self.close(&mut state)?;
+            }
         }
         Ok(value)
     }
@@ -135,7 +144,7 @@ impl Volume {
 
     fn reset_memory_usage(&self, state: &mut VolumeState) {
         self.disk.resident.fetch_sub(state.resident, Ordering::Relaxed);
-        self.read.store(0, Ordering::Relaxed);
+        self.disk.cached.fetch_sub(self.read.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         (state.unflushed, state.resident) = (0, 0);
     }
 
@@ -264,11 +273,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::SnapshotLimits;
     use crate::fault_injection::FaultySnapshots;
 
     #[test]
     fn reads_run_concurrently() {
-        let disk = Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default())));
+        let disk =
+            Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
         let (volume, (sender, receiver)) = (Volume::new(1, disk), channel());
         volume.put(SnapshotId { group: 1, sequence: 1 }, b"key", b"value").unwrap();
         let reads = volume.state.read();
@@ -282,7 +293,8 @@ mod tests {
 
     #[test]
     fn long_read_closes_database_periodically() {
-        let disk = Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default())));
+        let disk =
+            Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
         let (volume, id) = (Volume::new(1, disk), SnapshotId { group: 1, sequence: 1 });
         volume.put(id, b"key", b"value").unwrap();
         volume.flush(id).unwrap();

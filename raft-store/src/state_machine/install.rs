@@ -15,8 +15,6 @@ use quorate_state::snapshot::{ChunkWriter, SnapshotValidator};
 
 use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 
-/// The maximum number of threads that load a snapshot while no clients are served. There is one per core.
-const READERS_MAX: usize = 16;
 /// The delay between two attempts to make a snapshot current on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -58,8 +56,9 @@ pub(super) async fn commit(
     Ok(())
 }
 
-pub(super) fn readers() -> u32 {
-    cores().min(READERS_MAX) as u32
+/// Returns the number of threads that load a snapshot while no clients are served.
+pub(super) fn readers(store: &SnapshotStore) -> u32 {
+    cores().min(store.limits().readers) as u32
 }
 
 /// Returns `snapshot` itself if it belongs to this store and this group. Otherwise returns a copy that does.

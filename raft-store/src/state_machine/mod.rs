@@ -13,6 +13,7 @@
 //! - A full disk or a corrupt snapshot does not make it fail. New snapshots are postponed, and an install
 //!   waits.
 
+mod copy_gate;
 mod install;
 mod leaderships;
 mod live_install;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{fmt, io};
 
+pub use copy_gate::{CopyGate, FrozenReader};
 use futures_util::{Stream, TryStreamExt as _};
 pub use leaderships::Leaderships;
 pub use live_install::LiveInstall;
@@ -39,7 +41,7 @@ use parking_lot::RwLock;
 use quorate_base::key::Key;
 use quorate_base::limits::{
     FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, LONG_ENTRY_WORK_BYTES,
-    SNAPSHOT_MEMORY_RATIO,
+    REPLAY_BATCH_BYTES, SNAPSHOT_MEMORY_RATIO,
 };
 use quorate_base::{GroupId, mutant};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
@@ -127,6 +129,8 @@ pub struct GroupStateMachine {
     observer: Arc<dyn ApplyObserver>,
     pin: SnapshotPin,
     commit_guard: CommitGuard,
+    copy_gate: Arc<CopyGate>,
+    replay_batch_bytes: u64,
     /// The reason why the last invalid snapshot was not stored.
     rejected: watch::Sender<Option<InvalidSnapshot>>,
     /// The map that a live install is loading, after the previous one was dropped.
@@ -157,12 +161,19 @@ impl GroupStateMachine {
             observer,
             pin: SnapshotPin::default(),
             commit_guard: CommitGuard::default(),
+            copy_gate: Arc::default(),
+            replay_batch_bytes: REPLAY_BATCH_BYTES,
             rejected: watch::Sender::new(None),
             pending_install: None,
             installed_through: None,
             #[cfg(feature = "mutants")]
             just_restored: false.into(),
         }
+    }
+
+    /// Limits the memory for copy-on-write, and the bytes of log that [`Self::restore`] replays in one batch.
+    pub fn with_memory_limits(self, copy_gate: Arc<CopyGate>, replay_batch_bytes: u64) -> Self {
+        Self { copy_gate, replay_batch_bytes, ..self }
     }
 
     /// Returns the map, for reads. Only this state machine writes to it.
@@ -275,9 +286,11 @@ impl GroupStateMachine {
 
     /// Estimates the size of the next snapshot from the last one, or else from the map's memory usage.
     fn snapshot_bytes(&self) -> u64 {
-        let last = self.snapshots.current(self.group);
-        let guess = || self.map.read().stats().bytes / SNAPSHOT_MEMORY_RATIO;
-        last.map_or_else(guess, |last| last.bytes())
+        let map_bytes = self.map.read().stats().bytes;
+        // The map may have shrunk, and the snapshot that shows it is the one that frees a full disk.
+        self.snapshots
+            .current(self.group)
+            .map_or(map_bytes / SNAPSHOT_MEMORY_RATIO, |last| last.bytes().min(map_bytes))
     }
 
     /// Nothing is applied meanwhile: openraft does both from one task, which `&mut self` ensures.
@@ -286,6 +299,7 @@ impl GroupStateMachine {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
         let (frozen, meta) = (self.map.read().freeze(), stored_meta(&meta, &self.leaderships));
+        let frozen = (frozen, self.copy_gate.reader());
         let (snapshots, commit_guard, rejected) =
             (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
         GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
@@ -294,7 +308,8 @@ impl GroupStateMachine {
     /// Replaces the state with a snapshot's contents, using all cores.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
         let history = snapshot_history(&snapshot)?;
-        let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
+        let readers = install::readers(&self.snapshots);
+        let map = blocking(move || install::load(&snapshot, readers, &exempt)).await?;
         let old = self.replace(map, history);
         // Freeing millions of entries takes a while, so no task waits for it.
         quorate_base::blocking::spawn(move || free(old.into_dropped()));
@@ -347,6 +362,11 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
             #[cfg(feature = "simulation")]
             while self.map.try_upgradable_read().is_none() {
                 tokio::task::yield_now().await;
+            }
+            if let Payload::Normal(packed) = &entry.payload
+                && self.copy_gate.is_closed(packed.len())
+            {
+                Box::pin(self.copy_gate.wait(packed.len())).await;
             }
             let replies = self.apply_entry(entry)?;
             took_long |= self.map.read().last_entry_bytes() >= LONG_ENTRY_WORK_BYTES;

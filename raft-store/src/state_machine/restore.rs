@@ -76,7 +76,7 @@ impl GroupStateMachine {
         }
         let next = self.last_applied().map_or(0, |last| last.index + 1);
         let end = log.read_committed().await?.map_or(0, |last| last.index + 1);
-        let batches = log.read_batches(next, end, REPLAY_BATCH_BYTES);
+        let batches = log.read_batches(next, end, self.replay_batch_bytes);
         let decoded = batches.map(|entries| async { blocking(|| DecodedBatch::decode(entries?)).await });
         let mut decoded = pin!(decoded.buffered(1 + DECODED_AHEAD));
         while let Some(batch) = decoded.try_next().await? {
@@ -119,7 +119,7 @@ pub async fn replay_offline(
 ) -> io::Result<TtlMap> {
     let (mut map, mut next) = (initial_map(group), 0);
     if let Some(snapshot) = snapshots.current(group) {
-        map = install::load(&snapshot, install::readers(), exempt)?;
+        map = install::load(&snapshot, readers(snapshots), exempt)?;
         next = snapshot.metadata().last.map_or(0, |last| last.index + 1);
     }
     let end = log.get_log_state().await?.last_log_id.map_or(0, |last| last.index + 1);
@@ -177,17 +177,18 @@ pub(super) type Loaded = (SnapshotId, TtlMap);
 pub struct SnapshotPreloads(Mutex<BTreeMap<GroupId, JoinHandle<Option<Loaded>>>>);
 
 impl SnapshotPreloads {
-    /// Begins to build the map of every group's current snapshot, as many at a time as there are cores. Needs
+    /// Begins to build the map of every group's current snapshot, as many at a time as the store allows. Needs
     /// tokio's runtime.
     pub fn begin(store: &SnapshotStore) -> Self {
-        let permits = Arc::new(Semaphore::new(cores()));
+        let permits = Arc::new(Semaphore::new(cores().min(store.limits().loads)));
+        let readers = readers(store);
         let current = store.groups().into_iter().filter_map(|group| Some((group, store.current(group)?)));
         let begin = |(group, snapshot): (GroupId, StoredSnapshot)| {
             let permits = permits.clone();
             let loading = tokio::spawn(async move {
                 let _permit = permits.acquire().await;
                 let loading = quorate_base::blocking::run(move || {
-                    let loaded = load(&snapshot, readers(), &[]);
+                    let loaded = load(&snapshot, readers, &[]);
                     snapshot.close_if_unused();
                     Some((snapshot.id(), loaded.ok()?))
                 });

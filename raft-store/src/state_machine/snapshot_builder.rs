@@ -12,13 +12,13 @@ use quorate_state::snapshot::InvalidSnapshot;
 use tokio::sync::watch;
 
 use super::install::write;
-use super::{GroupSnapshot, TypeConfig, blocking, to_group_snapshot};
+use super::{FrozenReader, GroupSnapshot, TypeConfig, blocking, to_group_snapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
     group: GroupId,
     /// The frozen map, which the single build consumes.
-    frozen: Option<FrozenMap>,
+    frozen: Option<(FrozenMap, FrozenReader)>,
     meta: SnapshotMetadata,
     snapshots: SnapshotStore,
     commit_guard: CommitGuard,
@@ -36,7 +36,7 @@ impl fmt::Debug for GroupSnapshotBuilder {
 impl GroupSnapshotBuilder {
     pub(super) fn new(
         group: GroupId,
-        frozen: FrozenMap,
+        frozen: (FrozenMap, FrozenReader),
         meta: SnapshotMetadata,
         snapshots: SnapshotStore,
         commit_guard: CommitGuard,
@@ -93,10 +93,11 @@ fn build(
     group: GroupId,
     store: &SnapshotStore,
     commit_guard: &CommitGuard,
-    frozen: FrozenMap,
+    (frozen, reader): (FrozenMap, FrozenReader),
     meta: SnapshotMetadata,
 ) -> Result<StoredSnapshot, SnapshotError> {
     let stored = write(group, store, frozen, meta)?;
+    drop(reader);
     if !commit_guard.run_if_open(group, || store.commit(&stored))? {
         tracing::debug!(snapshot = %stored.id(), "a newer snapshot was committed meanwhile");
     }

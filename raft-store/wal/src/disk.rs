@@ -27,7 +27,7 @@ pub trait Disk: Debug + Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
-    /// Returns the free bytes that this process may use, not counting quotas. Used for messages only.
+    /// Returns the free bytes that this process may use, not counting quotas.
     fn free_bytes(&self) -> io::Result<u64>;
 }
 

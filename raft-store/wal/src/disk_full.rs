@@ -22,9 +22,24 @@ pub(crate) struct StalledQueue {
     groups: BTreeMap<GroupId, u64>,
     /// An upper bound of the bytes that the operations take in a batch.
     bytes: usize,
+    /// Whether an operation other than an append waits.
+    is_urgent: bool,
+    /// The queue capacity that the operations have not given back yet.
+    charged: usize,
 }
 
 impl StalledQueue {
+    /// Returns whether a group waits for more than its entries. It does nothing else until its vote or truncation is
+    /// durable, so it could not take the snapshot that ends the shortage.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    /// Returns the queue capacity of the operations, which they no longer occupy afterwards.
+    pub(crate) fn take_charge(&mut self) -> usize {
+        std::mem::take(&mut self.charged)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
@@ -76,7 +91,9 @@ impl StalledQueue {
         }
     }
 
-    fn add(&mut self, operation: LogOperation, bytes: usize) {
+    fn add(&mut self, mut operation: LogOperation, bytes: usize) {
+        self.is_urgent |= !matches!(operation.change, LogChange::Append { .. });
+        self.charged += std::mem::take(&mut operation.charged);
         let first = self.groups.entry(operation.change.group()).or_insert(u64::MAX);
         *first = lowest_index(&operation.change).min(*first);
         self.bytes += bytes;
@@ -84,7 +101,11 @@ impl StalledQueue {
     }
 
     pub(crate) fn take(&mut self) -> VecDeque<LogOperation> {
-        std::mem::take(self).operations
+        let Self { mut operations, charged, .. } = std::mem::take(self);
+        if let Some(first) = operations.front_mut() {
+            first.charged = charged;
+        }
+        operations
     }
 }
 

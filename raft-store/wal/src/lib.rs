@@ -21,6 +21,7 @@
 //! - A full disk is not a failure. The log reports it ([`SharedLog::full`]) and keeps writing into
 //!   preallocated space. When that runs out, callers wait, and writing resumes automatically once space is
 //!   free. Votes, truncations and purges have reserved space.
+//! - The log leaves the free space that [`SpaceLimits`] names, and waits in the same way.
 //! - The first failed write or sync fails the log permanently. The kernel may have dropped the data, so a
 //!   successful retry of `fdatasync` proves nothing (Rebello et al., "Can Applications Recover from fsync
 //!   Failures?", 2020).
@@ -71,6 +72,6 @@ pub use log::SharedLog;
 #[cfg(any(test, feature = "simulation"))]
 pub use manual_driver::LogSteps;
 pub use operation::OnDurable;
-pub use options::{APPEND_BYTES_MAX, WalOptions};
+pub use options::{APPEND_BYTES_MAX, SpaceLimits, WalOptions};
 pub use record::{EntryId, LogEntry};
 pub use stats::{GroupStats, WalHistograms, WalStats};

@@ -16,7 +16,7 @@ use crate::disk::{Disk, FsDisk};
 use crate::error::WalError;
 use crate::frame::parse_segment_name;
 use crate::operation::{Callback, LogChange, LogOperation, OnDurable};
-use crate::options::WalOptions;
+use crate::options::{SpaceLimits, WalOptions, size_of_segment};
 use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
@@ -293,20 +293,27 @@ impl SharedLog {
         self.memory().cache_bytes = Some(bytes);
     }
 
-    /// Keeps up to `bytes` of obsolete segments for reuse. A log that will grow again then need not fill new ones with zeros.
-    pub fn set_spare_bytes(&self, bytes: u64) {
-        let supply = &self.inner.shared.supply;
-        supply.state.lock().spare_bytes = Some(bytes);
-        supply.work.notify_one();
+    /// Sets the disk space that the log may use. Call it whenever the data or the free space may have changed.
+    pub fn limit_space(&self, limits: SpaceLimits) {
+        self.inner.shared.supply.limit_space(limits);
+    }
+
+    /// Returns whether the log needs a purge, because its next segment would exceed its [`SpaceLimits`].
+    pub fn is_at_space_limit(&self) -> bool {
+        self.inner.shared.supply.is_at_limit()
     }
 
     /// Returns the statistics of the whole log.
     pub fn stats(&self) -> WalStats {
         let memory = self.memory();
         let segments = memory.files.len() as u64;
+        let segment_bytes = self.inner.shared.options.segment_bytes;
+        let sizes = memory.files.keys().map(|&segment| size_of_segment(segment, segment_bytes));
+        let missing_bytes: u64 =
+            sizes.take_while(|&size| size < segment_bytes).map(|size| segment_bytes - size).sum();
         WalStats {
             segments,
-            disk_bytes: segments * self.inner.shared.options.segment_bytes,
+            disk_bytes: segments * segment_bytes - missing_bytes,
             live_bytes: memory.index.live().total(),
             segments_prepared: self.inner.shared.supply.prepared(),
             cached_bytes: memory.view.cached_bytes(),

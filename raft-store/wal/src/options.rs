@@ -13,6 +13,8 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 /// The maximum configurable segment size in bytes. With the append and queue limits, it keeps offsets within
 /// 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+/// The size of a log's first segment, unless all are smaller. Each further one doubles, so that an empty log is small.
+const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
 /// The highest number of a segment. It fits into 32 bits, and lasts for 16 TiB of the smallest segments.
 pub(crate) const SEGMENT_NUMBER_MAX: u64 = u32::MAX as u64;
 /// The fixed queue charge per operation in bytes, so that the byte limit also limits the number of
@@ -46,11 +48,29 @@ pub(crate) const BUFFER_RETAINED_BYTES: usize = 4 << 20;
 /// How long entries stay cached if the size limit allows. Apply and replication rarely lag by more.
 pub(crate) const CACHED_FOR: Duration = IDLE_BEFORE_SEAL;
 
+/// Returns the size of segment number `segment` in a log whose segments grow to `segment_bytes`.
+pub(crate) fn size_of_segment(segment: u64, segment_bytes: u64) -> u64 {
+    let doublings = segment.saturating_sub(1).min(SEGMENT_BYTES_MAX.ilog2().into());
+    segment_bytes.min(FIRST_SEGMENT_BYTES << doublings)
+}
+
+/// The disk space that a log may use. It changes while the log is open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SpaceLimits {
+    /// The free bytes that the log leaves for the snapshot which allows it to be purged. Appends wait rather than
+    /// use them. 0 lets the log fill the disk.
+    pub kept_free_bytes: u64,
+    /// The bytes of obsolete segments to keep for reuse. A log that grows again then need not fill new ones with zeros.
+    pub spare_bytes: u64,
+    /// Whether fewer than `kept_free_bytes` are free now.
+    pub is_short: bool,
+}
+
 /// The settings of a log.
 #[derive(Debug, Clone, Copy)]
 pub struct WalOptions {
     /// The size of a segment file in bytes, from 4 KiB to 1 GiB. A batch that needs more gets a larger
-    /// segment.
+    /// segment, and the first segments of a log are smaller.
     pub segment_bytes: u64,
     /// The number of segments above which compaction relocates the entries of lagging groups, so that old
     /// segments can be removed.

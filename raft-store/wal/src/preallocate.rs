@@ -15,6 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::disk::DiskFile;
 use crate::error::{LogFailure, io_context, is_disk_full};
 use crate::frame::segment_name;
+use crate::options::{SpaceLimits, size_of_segment};
 use crate::segment::{Retired, SegmentPool, ZeroFill};
 
 /// The source of the writer's segments.
@@ -28,8 +29,10 @@ pub(crate) trait SegmentSource: Debug + Send {
     /// Retries preallocating the next segment, for sources without a thread.
     #[cfg(any(test, feature = "simulation"))]
     fn retry(&mut self) {}
-    /// Returns whether the next segment cannot be created because the disk is full.
+    /// Returns whether the next segment cannot be created, because the disk is full or the log is at its limit.
     fn is_full(&self) -> bool;
+    /// Lets the next segment use the space that is kept free.
+    fn overdraw(&mut self) {}
 }
 
 /// The state that the log shares with the segment preallocation thread.
@@ -37,7 +40,9 @@ pub(crate) trait SegmentSource: Debug + Send {
 pub(crate) struct Preallocator {
     pub(crate) state: Mutex<PreallocatorState>,
     pub(crate) work: Condvar,
-    pub(crate) full: AtomicBool,
+    full: AtomicBool,
+    /// Whether the next segment would use the space that is kept free.
+    at_limit: AtomicBool,
 }
 
 /// The segments that are requested, ready, and to be removed.
@@ -49,8 +54,11 @@ pub(crate) struct PreallocatorState {
     pub(crate) ready: Option<Arc<dyn DiskFile>>,
     /// The segments to remove: at most as many as the log had.
     pub(crate) retired: VecDeque<Retired>,
-    /// A new limit on the size of the spare segments.
-    pub(crate) spare_bytes: Option<u64>,
+    pub(crate) limits: SpaceLimits,
+    /// Whether the spares must be compared with `limits`, and a failed preallocation tried again.
+    pub(crate) has_new_limits: bool,
+    /// Whether the next segment may use the space that is kept free.
+    pub(crate) may_overdraw: bool,
     /// Why the requested segment does not fit on the disk.
     disk_full_reason: Option<String>,
     /// Why the requested segment could not be created, if not because of a full disk.
@@ -79,6 +87,32 @@ impl Preallocator {
         self.state.lock().disk_full_reason.clone()
     }
 
+    pub(crate) fn is_at_limit(&self) -> bool {
+        self.at_limit.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.full.load(Ordering::Acquire) || self.is_at_limit()
+    }
+
+    pub(crate) fn limit_space(&self, limits: SpaceLimits) {
+        let mut state = self.state.lock();
+        let before = std::mem::replace(&mut state.limits, limits);
+        if limits.is_short || limits.spare_bytes != before.spare_bytes || self.is_at_limit() {
+            state.has_new_limits = true;
+            self.work.notify_one();
+        }
+    }
+
+    pub(crate) fn overdraw(&self) {
+        let mut state = self.state.lock();
+        if self.is_at_limit() && !state.may_overdraw {
+            state.may_overdraw = true;
+            state.has_new_limits = true;
+            self.work.notify_one();
+        }
+    }
+
     pub(crate) fn prepared(&self) -> u64 {
         self.state.lock().prepared
     }
@@ -94,19 +128,27 @@ impl Preallocator {
         }
     }
 
+    /// Records the result of [`SegmentPool::prepare`].
     pub(crate) fn record_attempt(
         &self,
         pool: &SegmentPool,
         requested: (u64, u64),
-        result: io::Result<Arc<dyn DiskFile>>,
+        result: io::Result<Option<Arc<dyn DiskFile>>>,
     ) {
         let (segment, bytes) = requested;
         let mut state = self.state.lock();
         let (was_full, had_failed) = (state.disk_full_reason.is_some(), state.failure.is_some());
         (state.disk_full_reason, state.failure) = (None, None);
+        self.at_limit.store(matches!(result, Ok(None)), Ordering::Release);
         match result {
-            Ok(file) => {
+            Ok(None) => {}
+            Ok(Some(file)) => {
                 state.ready = Some(file);
+                state.may_overdraw = false;
+                // The segment may receive new data before the limits are set again, and a snapshot needs half as much more.
+                if state.limits.kept_free_bytes > 0 {
+                    state.limits.kept_free_bytes += bytes + bytes / 2;
+                }
                 state.prepared += 1;
                 state.requested = state.requested.filter(|now| *now != requested);
                 if was_full {
@@ -147,7 +189,7 @@ impl Preallocator {
         let replaced = state.requested.is_some_and(|(requested, _)| requested == segment);
         let size = state.ready.as_ref().map(|file| file.size()).transpose()?;
         if !replaced && size.is_some_and(|size| size >= bytes) {
-            self.request_locked(&mut state, segment + 1, segment_bytes);
+            self.request_locked(&mut state, segment + 1, size_of_segment(segment + 1, segment_bytes));
             return Ok(state.ready.take());
         }
         if let Some(failure) = &state.failure {
@@ -156,7 +198,7 @@ impl Preallocator {
         if state.ended {
             return Err(io::Error::other("the thread that preallocates log segments has exited"));
         }
-        self.request_locked(&mut state, segment, bytes.max(segment_bytes));
+        self.request_locked(&mut state, segment, bytes.max(size_of_segment(segment, segment_bytes)));
         Ok(None)
     }
 

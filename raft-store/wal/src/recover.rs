@@ -24,7 +24,7 @@ use crate::frame::{
     parse_segment_name, segment_name,
 };
 use crate::index::Index;
-use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
+use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions, size_of_segment};
 use crate::record::{Effect, for_each_effect, groups_in, starts_with_checkpoint};
 use crate::segment::{SPARE_SUFFIX, UNFINISHED_SUFFIX};
 use crate::segment_reader::{Window, read_all};
@@ -102,7 +102,8 @@ fn create_empty(
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
     let segment_id = SegmentId { salt: options.salt, segment: FIRST_SEGMENT };
-    let file = segment::create(disk, segment_id, options.segment_bytes, segment::ZeroFill::Written)
+    let bytes = size_of_segment(FIRST_SEGMENT, options.segment_bytes);
+    let file = segment::create(disk, segment_id, bytes, segment::ZeroFill::Written)
         .map_err(WalError::io(&segment_name(FIRST_SEGMENT)))?;
     Ok(Recovered {
         index: Index::default(),
@@ -323,7 +324,8 @@ fn truncate_tail(
     let mut prepared = None;
     for (segment, file) in files.split_off(&(scan.segment_id.segment + 1)).into_iter().rev() {
         let name = segment_name(segment);
-        let is_full_size = file.size().map_err(WalError::io(&name))? >= segment_bytes;
+        let is_full_size =
+            file.size().map_err(WalError::io(&name))? >= size_of_segment(segment, segment_bytes);
         if segment == scan.segment_id.segment + 1 && is_full_size {
             let blanked =
                 segment::erase_batch_header(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{io_context, is_disk_full};
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, header, segment_name};
-use crate::options::{WalOptions, ZERO_FILL_CHUNK};
+use crate::options::{SpaceLimits, WalOptions, ZERO_FILL_CHUNK, size_of_segment};
 
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 /// The suffix of a spare: an obsolete segment that is kept for recycling.
@@ -38,8 +38,8 @@ pub(crate) struct SegmentPool {
     /// The file count, excluding the next segment, below which more than one obsolete segment is kept for
     /// recycling. One is always allowed.
     files_max: usize,
-    /// The number of spares that are kept even above `files_max`.
-    spares_wanted: usize,
+    /// Their `spare_bytes` are kept even above `files_max`.
+    pub(crate) limits: SpaceLimits,
     spares: Vec<String>,
 }
 
@@ -57,22 +57,23 @@ impl SegmentPool {
     /// Creates the pool of a log with this `salt`. `spares` are the files that an earlier process left.
     pub(crate) fn new(disk: Arc<dyn Disk>, salt: u64, spares: Vec<String>, options: &WalOptions) -> Self {
         let WalOptions { segment_bytes, segments_max, .. } = *options;
-        Self { disk, salt, segment_bytes, files_max: segments_max, spares_wanted: 0, spares }
+        Self { disk, salt, segment_bytes, files_max: segments_max, limits: SpaceLimits::default(), spares }
     }
 
     /// Returns the next segment, of at least `bytes`. It is complete and durable, and contains no batch
-    /// header with its own number.
+    /// header with its own number. Returns `None` if it would use the space that is kept free.
     pub(crate) fn prepare(
         &mut self,
         segment: u64,
         bytes: u64,
         zeros: ZeroFill,
-    ) -> io::Result<Arc<dyn DiskFile>> {
+    ) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let segment_id = SegmentId { salt: self.salt, segment };
+        self.remove_spares_for(0);
         if bytes <= self.segment_bytes {
             while let Some(spare) = self.spares.pop() {
                 match recycle(&*self.disk, &spare, segment_id, self.segment_bytes) {
-                    Ok(file) => return Ok(file),
+                    Ok(file) => return Ok(Some(file)),
                     Err(error) => {
                         tracing::warn!(file = spare, %error, "cannot recycle a log segment");
                         self.remove_spare(&spare);
@@ -80,8 +81,11 @@ impl SegmentPool {
                 }
             }
         }
-        let bytes = bytes.max(self.segment_bytes);
-        match create(&*self.disk, segment_id, bytes, zeros) {
+        let bytes = bytes.max(size_of_segment(segment, self.segment_bytes));
+        if !self.remove_spares_for(bytes) {
+            return Ok(None);
+        }
+        let created = match create(&*self.disk, segment_id, bytes, zeros) {
             Err(error) if is_disk_full(&error) && !self.spares.is_empty() => {
                 for spare in std::mem::take(&mut self.spares) {
                     self.remove_spare(&spare);
@@ -89,15 +93,34 @@ impl SegmentPool {
                 create(&*self.disk, segment_id, bytes, zeros)
             }
             result => result,
-        }
+        };
+        created.map(Some)
     }
 
-    /// Keeps up to `bytes` of spares from now on, and removes the surplus.
-    pub(crate) fn keep_spares(&mut self, bytes: u64) {
-        self.spares_wanted = (bytes / self.segment_bytes) as usize;
-        for spare in self.spares.split_off(self.spares.len().min(self.spares_wanted.max(self.files_max))) {
+    /// Returns whether the log may grow by `bytes`. If the free space is unknown, the attempt shows it.
+    fn may_grow(&self, bytes: u64) -> bool {
+        let kept = self.limits.kept_free_bytes;
+        kept == 0 || self.disk.free_bytes().ok().is_none_or(|free| free >= kept + bytes)
+    }
+
+    /// Removes spares until the log may grow by `bytes`. Returns whether it may.
+    fn remove_spares_for(&mut self, bytes: u64) -> bool {
+        while !self.may_grow(bytes) {
+            let Some(spare) = self.spares.pop() else { return false };
             self.remove_spare(&spare);
         }
+        true
+    }
+
+    fn spares_wanted(&self) -> usize {
+        (self.limits.spare_bytes / self.segment_bytes) as usize
+    }
+
+    pub(crate) fn remove_surplus_spares(&mut self) {
+        for spare in self.spares.split_off(self.spares.len().min(self.spares_wanted().max(self.files_max))) {
+            self.remove_spare(&spare);
+        }
+        self.remove_spares_for(0);
     }
 
     fn remove_spare(&self, name: &str) {
@@ -116,9 +139,9 @@ impl SegmentPool {
         let name = segment_name(segment);
         // The log hands out no more handles to this file, so a count of one cannot grow.
         let unread = Arc::strong_count(&file) == 1;
-        let needs_spare =
-            self.spares.len() < self.spares_wanted.max(1) || in_use + self.spares.len() + 1 < self.files_max;
-        if !unread || !needs_spare || file.size()? != self.segment_bytes {
+        let needs_spare = self.spares.len() < self.spares_wanted().max(1)
+            || in_use + self.spares.len() + 1 < self.files_max;
+        if !unread || !needs_spare || !self.may_grow(0) || file.size()? != self.segment_bytes {
             return remove(&*self.disk, segment);
         }
         let spare = format!("{name}{SPARE_SUFFIX}");
@@ -128,8 +151,7 @@ impl SegmentPool {
         Ok(())
     }
 
-    pub(crate) fn disk_full_message(&self, bytes: u64, error: &io::Error) -> String {
-        let needed = bytes.max(self.segment_bytes);
+    pub(crate) fn disk_full_message(&self, needed: u64, error: &io::Error) -> String {
         match self.disk.free_bytes() {
             Ok(free) => {
                 let missing = needed.saturating_sub(free);

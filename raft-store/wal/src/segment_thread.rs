@@ -3,11 +3,10 @@
 use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use crate::disk::DiskFile;
-use crate::options::PREPARE_RETRY;
+use crate::options::{PREPARE_RETRY, size_of_segment};
 use crate::preallocate::{Preallocator, PreallocatorState, SegmentSource};
 use crate::segment::{Retired, SegmentPool, ZeroFill};
 
@@ -45,7 +44,11 @@ impl SegmentSource for SegmentThread {
     }
 
     fn is_full(&self) -> bool {
-        self.supply.full.load(Ordering::Acquire)
+        self.supply.lacks_space()
+    }
+
+    fn overdraw(&mut self) {
+        self.supply.overdraw();
     }
 }
 
@@ -99,14 +102,18 @@ impl SegmentSource for InlineSource {
     }
 
     fn is_full(&self) -> bool {
-        self.worker.supply.full.load(Ordering::Acquire)
+        self.worker.supply.lacks_space()
+    }
+
+    fn overdraw(&mut self) {
+        self.worker.supply.overdraw();
     }
 }
 
 enum Job {
     Retire(Retired),
     Prepare(u64, u64),
-    KeepSpares(u64),
+    ApplyLimits,
 }
 
 struct BackgroundWorker {
@@ -135,7 +142,7 @@ impl BackgroundWorker {
         wake: Box<dyn Fn() + Send>,
     ) -> Self {
         if supply.state.lock().ready.is_none() {
-            supply.request(next, segment_bytes);
+            supply.request(next, size_of_segment(next, segment_bytes));
         }
         Self { supply, pool, wake, last_attempt: None, removing: true }
     }
@@ -173,11 +180,22 @@ impl BackgroundWorker {
     }
 
     fn perform(&mut self, job: Job) {
+        let state = self.supply.state.lock();
+        let zeros = state.zeros;
+        self.pool.limits = state.limits;
+        if state.may_overdraw {
+            self.pool.limits.kept_free_bytes = 0;
+        }
+        drop(state);
         match job {
             Job::Retire(retired) => self.retire(retired),
-            Job::KeepSpares(bytes) => self.pool.keep_spares(bytes),
+            Job::ApplyLimits => {
+                self.pool.remove_surplus_spares();
+                if self.supply.is_at_limit() {
+                    self.last_attempt = None;
+                }
+            }
             Job::Prepare(segment, bytes) => {
-                let zeros = self.supply.state.lock().zeros;
                 let result = self.pool.prepare(segment, bytes, zeros);
                 self.supply.record_attempt(&self.pool, (segment, bytes), result);
                 self.last_attempt = Some((segment, bytes));
@@ -209,7 +227,9 @@ impl Drop for BackgroundWorker {
 /// Removals come first because they free space. Nothing is preallocated once the log is closing.
 fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
     let requested = state.requested.filter(|&requested| last_attempt != Some(requested) && !state.closing);
-    let removal =
-        state.spare_bytes.take().map(Job::KeepSpares).or_else(|| state.retired.pop_front().map(Job::Retire));
+    if std::mem::take(&mut state.has_new_limits) {
+        return Some(Job::ApplyLimits);
+    }
+    let removal = state.retired.pop_front().map(Job::Retire);
     removal.or(requested.map(|(segment, bytes)| Job::Prepare(segment, bytes)))
 }

@@ -94,7 +94,15 @@ impl Writer {
         drop(locked);
         self.compacting = false;
         match self.write(memory, &mut operations) {
-            Ok(()) => Completions::new(operations, None),
+            Ok(()) => {
+                let mut completions = Completions::new(operations, None);
+                // A group that waits for queue capacity could not take the snapshot that ends the shortage. Raft limits
+                // the entries that are in flight.
+                if self.stalled && self.source.is_full() {
+                    completions.charged += memory.lock().waiting.take_charge();
+                }
+                completions
+            }
             Err(error) => self.fail(memory, operations, &error),
         }
     }
@@ -163,7 +171,13 @@ impl Writer {
         if self.stalled {
             let free_bytes = self.active.remaining_after(self.batch_bytes(0, memory));
             *operations = memory.lock().waiting.push_or_bypass(new, free_bytes);
-            if operations.is_empty() { Ok(()) } else { self.write_batch(memory, &[], operations, None) }
+            if !operations.is_empty() {
+                self.write_batch(memory, &[], operations, None)?;
+            }
+            if memory.lock().waiting.is_urgent() {
+                self.source.overdraw();
+            }
+            self.relocate_into_reserve(memory)
         } else {
             *operations = memory.lock().waiting.take();
             operations.extend(new);
@@ -172,6 +186,30 @@ impl Writer {
             self.compaction_cursor = cursor;
             Ok(())
         }
+    }
+
+    /// Frees the oldest segments of a log that lacks space, if their live entries fit into half of the reserve. A few
+    /// entries of an idle group would otherwise keep all later segments, which are removed only in order.
+    fn relocate_into_reserve(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
+        let kept_for_votes = disk_full::reserve(self.options.segment_bytes) / 2;
+        while self.source.is_full() {
+            let locked = memory.lock();
+            let oldest = locked.files.keys().next().copied().unwrap_or(u64::MAX);
+            let live_bytes = locked.index.live().bytes_in(oldest) as usize;
+            drop(locked);
+            if oldest >= self.active.segment_id.segment
+                || !self.active.fits(self.batch_bytes(live_bytes, memory), kept_for_votes)
+            {
+                break;
+            }
+            let (moved, cursor) = self.load_live_entries(memory, oldest)?;
+            self.compaction_cursor = cursor;
+            if moved.is_empty() {
+                break;
+            }
+            self.write_batch(memory, &moved, &VecDeque::new(), None)?;
+        }
+        Ok(())
     }
 
     fn write_batch(
@@ -390,11 +428,8 @@ impl Writer {
     ///
     /// Returns nothing while the writer is stalled. While the disk is full, returns entries only if
     /// relocating them frees more space than it uses.
-    fn entries_to_relocate(
-        &self,
-        memory: &Mutex<WalState>,
-    ) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
-        let memory = memory.lock();
+    fn entries_to_relocate(&self, state: &Mutex<WalState>) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
+        let memory = state.lock();
         let nothing = Ok((Vec::new(), self.compaction_cursor));
         let Some((&oldest, _)) = memory.files.first_key_value() else { return nothing };
         let segments = memory.files.len();
@@ -407,8 +442,19 @@ impl Writer {
         if !(sparse || dead) {
             return nothing;
         }
+        drop(memory);
+        self.load_live_entries(state, oldest)
+    }
+
+    /// Returns the next live entries of a segment, and the cursor after them.
+    fn load_live_entries(
+        &self,
+        memory: &Mutex<WalState>,
+        segment: u64,
+    ) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
+        let memory = memory.lock();
         let Relocation { entries, after, .. } =
-            compaction::next(&memory.index, oldest, self.compaction_cursor);
+            compaction::next(&memory.index, segment, self.compaction_cursor);
         let locations: Vec<_> =
             entries.into_iter().map(|(group, id, at)| (group, memory.locate(group, id, at))).collect();
         drop(memory);

@@ -4,13 +4,14 @@
 //! | Estimate | Source |
 //! |---|---|
 //! | bytes per key | the map's own memory accounting, and the resident memory of nodes with 3 million keys |
-//! | disk | the size limit of the snapshot store, and the log |
+//! | container and disk | the resource plan, with which a node sizes its buffers and its log |
 //! | CPU time | `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may need less |
 
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output};
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::config::units;
+use quorate_common::resource_plan::{DiskPlan, MemoryPlan};
 use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
@@ -30,9 +31,6 @@ const FRAGMENTATION_PERCENT: u64 = 5;
 /// The memory limit should exceed the usage by the usage divided by this, as headroom for pages that are
 /// copied during a snapshot or a backup.
 const HEADROOM_DIVISOR: u64 = 4;
-/// Disk bytes per byte of keys and values: the current snapshot, the next one, the log between them, and the log of a repair.
-const DISK_FACTOR: u64 = 4;
-const LOG_BYTES: u64 = 512 << 20;
 /// Cluster-wide CPU time per write, in µs: a fixed cost, and a cost per replica.
 const WRITE_US: [u64; 2] = [30, 30];
 /// Cluster-wide CPU time per linearizable read, in µs.
@@ -74,6 +72,7 @@ struct ClusterPlan {
     keys: u64,
     memory_bytes: u64,
     memory_max_bytes: u64,
+    container_bytes: u64,
     disk_bytes: u64,
     network_bytes_per_second: u64,
     cores: f64,
@@ -96,11 +95,13 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     let memory_bytes = node_memory(keys * entry_bytes);
     let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
     let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;
+    let memory_max_bytes = memory_bytes + memory_bytes / HEADROOM_DIVISOR;
     ClusterPlan {
         keys,
         memory_bytes,
-        memory_max_bytes: memory_bytes + memory_bytes / HEADROOM_DIVISOR,
-        disk_bytes: keys * payload * DISK_FACTOR + LOG_BYTES,
+        memory_max_bytes,
+        container_bytes: MemoryPlan::memory_needed(memory_max_bytes),
+        disk_bytes: DiskPlan::volume_needed(memory_max_bytes),
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
         groups: quorate_cluster::groups_for(nodes as usize, args.replication_factor as usize) as u64,
@@ -115,12 +116,14 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
     let mut text = format!(
         "{} nodes, each key on {} of them. Each node needs:\n\
          memory   {} for {} keys; --memory-max {}MiB leaves headroom for snapshots and backups\n\
+         limit    {} for its container or machine\n\
          disk     {}\n",
         args.nodes,
         args.replication_factor.min(args.nodes),
         format_bytes(plan.memory_bytes),
         plan.keys,
         plan.memory_max_bytes >> 20,
+        format_bytes(plan.container_bytes),
         format_bytes(plan.disk_bytes),
     );
     if args.writes + args.reads > 0 {

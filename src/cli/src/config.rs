@@ -20,8 +20,7 @@ use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
-use crate::cgroup;
-use crate::limits::CONTAINER_MEMORY_DIVISOR;
+use crate::host;
 use crate::redis_config::{self, FromRedisArgs, Translation};
 
 const CONFIG_VARIABLE: &str = "QUORATE_CONFIG";
@@ -93,9 +92,8 @@ impl Sources {
                 .map_err(|error| invalid_config(error.to_string()))?;
         if let Some(raw) =
             all.iter_mut().find(|raw| raw.name == "memory-max" && raw.origin == Origin::Default)
-            && let Some(limit) = cgroup::memory_limit()
         {
-            settings.node.memory_max = limit / CONTAINER_MEMORY_DIVISOR;
+            settings.node.memory_max = host::default_memory_max(settings.node.memory_max);
             raw.text = Some(format_size(settings.node.memory_max));
         }
         Ok((settings, all))
@@ -125,7 +123,10 @@ pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Fail
     for warning in &redis.warnings {
         warn(warning);
     }
-    let (settings, _) = sources.settings(&redis)?;
+    let (mut settings, mut given) = sources.settings(&redis)?;
+    for warning in host::fit(&mut settings.node, &mut given).map_err(invalid_config)? {
+        warn(&warning);
+    }
     security(&settings)?;
     Ok(output.line(&valid(output.format, settings.node.id))?)
 }

@@ -21,6 +21,7 @@ mod examples;
 mod export;
 mod group;
 mod help;
+mod host;
 mod key_stats;
 mod kv;
 pub mod limits;

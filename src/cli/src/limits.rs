@@ -33,13 +33,9 @@ pub const MIRROR_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mirror to Redis checks whether it has caught up.
 pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The default of `--memory-max` is the container's memory limit divided by this number. The rest is for snapshots,
-/// client buffers and the allocator.
-pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;
-/// A process uses up to this percentage of `--memory-max`, plus [`RESIDENT_OVERHEAD_BYTES`].
-pub const RESIDENT_PERCENT: u64 = 125;
-/// The resident memory that does not depend on `--memory-max`.
-pub const RESIDENT_OVERHEAD_BYTES: u64 = 256 << 20;
+/// The default of `--memory-max` is the container's memory limit divided by this number, and at most the machine's.
+/// The rest is for snapshots, client buffers and the allocator.
+pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// The deepest nesting of `include` in the configuration of a Redis.
 pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
 /// How often `serve` checks whether its node has become ready.

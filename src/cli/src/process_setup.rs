@@ -5,6 +5,7 @@ use std::thread::available_parallelism;
 
 use quorate_cli_base::error::Failure;
 use quorate_common::config::Config;
+use quorate_common::resource_plan::MemoryPlan;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
@@ -12,9 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 use tracing::warn;
 
 use crate::cgroup;
-use crate::limits::{
-    HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS, RESIDENT_OVERHEAD_BYTES, RESIDENT_PERCENT,
-};
+use crate::limits::{HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
 
 /// Makes the kernel kill this process when its parent ends. The parent must be `parent`.
 ///
@@ -61,10 +60,12 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
     }
 }
 
-/// Returns the highest `memory-max` at which the process stays within the memory of its machine and its container.
-pub(crate) fn memory_max_ceiling() -> u64 {
-    let available = quorate_node::system_memory_bytes().into_iter().chain(cgroup::memory_limit()).min();
-    available.map_or(u64::MAX, |bytes| bytes.saturating_sub(RESIDENT_OVERHEAD_BYTES) / RESIDENT_PERCENT * 100)
+/// Sizes what the whole process shares. Call this before any other thread starts.
+pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
+    // With ample memory, it is better that the threads which load the snapshots do not share a heap.
+    let heaps_max = cgroup::memory_limit().map(|_| worker_threads(threads));
+    quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max);
+    quorate_commands::lua::set_memory_limit(plan.script_bytes);
 }
 
 /// Returns the runtime of a node with this many threads. 0 means half as many threads as there are cores. The
@@ -75,15 +76,19 @@ pub(crate) fn memory_max_ceiling() -> u64 {
 /// more on a virtual machine; within one thread it costs almost nothing. A node therefore uses few threads,
 /// and only one if that is enough.
 pub(crate) fn runtime(threads: usize) -> io::Result<Runtime> {
-    let threads = match threads {
-        0 => default_threads(available_parallelism().map_or(1, usize::from)),
-        given => given,
-    };
+    let threads = worker_threads(threads);
     let mut builder = match threads {
         1 => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
     builder.worker_threads(threads).enable_all().build()
+}
+
+fn worker_threads(configured: usize) -> usize {
+    match configured {
+        0 => default_threads(available_parallelism().map_or(1, usize::from)),
+        given => given,
+    }
 }
 
 fn default_threads(cores: usize) -> usize {

@@ -9,6 +9,7 @@ use quorate_common::error::{Error, Result};
 use quorate_common::health::FailureTolerance;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
+use quorate_node::storage::Shortage;
 use quorate_state::map::{Position, SlotSpan};
 use serde::{Deserialize, Serialize};
 
@@ -156,7 +157,7 @@ pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
 /// What the responding node can provide.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Resources {
-    pub(crate) is_disk_full: bool,
+    pub(crate) disk_shortage: Option<Shortage>,
     pub(crate) capacity: Capacity,
     /// The memory that each of its data groups uses, in bytes.
     pub(crate) group_bytes: Vec<(GroupId, u64)>,

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_common::config::Config;
-use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
-
 /// How often a node polls the others for the groups that they lead, and how long it waits for their responses.
 pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -313,20 +310,3 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// The limit of that time. It is well below the request timeout, so that the paused writes still succeed.
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// The default of `client-memory-max` is large enough for this many values of the maximum size, unless they take
-/// more than `memory-max` divided by this number.
-const CLIENT_MEMORY_VALUES_MIN: u64 = 4;
-
-/// The default of `client-memory-max` is `memory-max` divided by this number.
-const CLIENT_MEMORY_DIVISOR: u64 = 8;
-
-/// Returns the limit for all client buffers of a node, in bytes.
-pub fn client_memory_max(config: &Config) -> u64 {
-    let for_values = (CLIENT_MEMORY_VALUES_MIN * config.value_max as u64)
-        .min(config.memory_max / CLIENT_MEMORY_VALUES_MIN);
-    match config.client_memory_max {
-        0 => (config.memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values),
-        configured => configured,
-    }
-}

@@ -22,7 +22,7 @@ use quorate_node::metadata::ClusterMetadata;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, Resources};
-use crate::limits::{VIEW_TIMEOUT, client_memory_max};
+use crate::limits::VIEW_TIMEOUT;
 
 /// New values by the names of their settings. `None` returns a setting to the value that each node was started with.
 pub type SettingChanges = BTreeMap<String, Option<String>>;
@@ -65,7 +65,7 @@ impl Settings {
         let before = self.node.config();
         self.node.storage().configure(overrides);
         let config = self.node.config();
-        self.node.client_memory().set_limit(client_memory_max(&config));
+        self.node.client_memory().set_limit(config.client_bytes());
         // Otherwise a threshold that `CONFIG SET` has chosen for this node stays.
         if config.slow_log != before.slow_log {
             self.node

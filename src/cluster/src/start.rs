@@ -11,25 +11,25 @@ use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::task_supervision::count_panics;
-use quorate_group::{GroupDeps, SnapshotThrottle, settings, watch_leader_progress};
+use quorate_group::{
+    AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, SnapshotThrottle, settings, watch_leader_progress,
+};
 use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_node::Node;
 use quorate_node::UserSettings;
-use quorate_node::limits::log_memory_max;
 use quorate_node::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
 use quorate_node::watch::keyspace_events::publish_keyspace_events;
-use quorate_snapshots::SnapshotStore;
+use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_util::clock::boot_ns;
 use quorate_util::random;
 use quorate_wal::{SharedLog, WalOptions};
-use raft_store::SnapshotPreloads;
+use raft_store::{CopyGate, SnapshotPreloads};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster_node::ClusterNode;
 use crate::control_plane::ControlPlane;
-use crate::limits::client_memory_max;
 use crate::membership::own_address::announced;
 use crate::peer_server::PeerHandler;
 use crate::recovery::finish::finish_recovery;
@@ -85,7 +85,8 @@ impl ClusterNode {
         progress: &StartProgress,
     ) -> anyhow::Result<Self> {
         let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
-        client_memory.set_limit(client_memory_max(&config));
+        client_memory.set_limit(config.client_bytes());
+        let plan = config.memory_plan();
         let raft = settings(config.heartbeat, config.election_min, config.election_max);
         let deps = GroupDeps {
             node: config.id,
@@ -96,10 +97,12 @@ impl ClusterNode {
             install_permit: Arc::new(Semaphore::new(1)),
             raft: Arc::new(raft.validate().context("Raft settings")?),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
-            appends: Arc::default(),
-            key_events: Arc::default(),
+            plan,
+            copy_gate: Arc::new(CopyGate::new(plan.heap_bytes_max)),
+            appends: Arc::new(AppendTimes::new(&plan)),
+            key_events: Arc::new(KeyEventFeed::new(&plan)),
             key_stats: Arc::default(),
-            changes: Arc::default(),
+            changes: Arc::new(ChangeNotifier::new(&plan)),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),
         };
         let me = NodeSpec {
@@ -185,16 +188,29 @@ impl ControlPlane {
 }
 
 pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
-    let (log_memory, default) = (log_memory_max(config.memory_max), WalOptions::default());
+    let memory = config.memory_plan();
     WalOptions {
         segment_bytes: config.log_segment,
-        cache_bytes: log_memory,
-        queue_bytes: default.queue_bytes.min(log_memory as usize),
+        cache_bytes: memory.log_cache_bytes,
+        queue_bytes: memory.log_queue_bytes.min(config.disk_plan().log_bytes_max) as usize,
         salt: random::bits64(),
         clock: boot_ns,
         sync_within: Duration::from_millis(config.sync_within),
         boot_id,
-        ..default
+        ..WalOptions::default()
+    }
+}
+
+fn snapshot_limits(config: &Config) -> SnapshotLimits {
+    let memory = config.memory_plan();
+    let reserved_bytes = config.disk_plan().snapshot_reserve_bytes;
+    SnapshotLimits {
+        // sled reuses the slots of rewritten leaves only after it is reopened, so they must fit into the reserve.
+        write_cache_bytes: memory.snapshot_write_bytes.min(2 * reserved_bytes) as usize,
+        read_cache_bytes: memory.snapshot_read_bytes as usize,
+        readers: memory.loading_threads,
+        loads: memory.loading_groups,
+        reserved_bytes,
     }
 }
 
@@ -209,6 +225,7 @@ async fn open_stores(
     progress: Arc<StartProgress>,
 ) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
     let options = log_options(config, boot_id());
+    let limits = snapshot_limits(config);
     let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
     let (found_tx, found) = oneshot::channel();
     let log = blocking::run(move || {
@@ -224,7 +241,7 @@ async fn open_stores(
     });
     let snapshots = async {
         found.await.context("the write-ahead log could not be opened")?;
-        let snapshots = blocking::run(move || SnapshotStore::open(snapshot_dir)).await??;
+        let snapshots = blocking::run(move || SnapshotStore::open_with(snapshot_dir, limits)).await??;
         let loads = SnapshotPreloads::begin(&snapshots);
         anyhow::Ok((snapshots, loads))
     };

@@ -46,8 +46,6 @@ pub const SCRIPTS_COMPILED_MAX: usize = 256;
 /// How long a script may take to compile, run and convert its result. All commands of a transaction with scripts
 /// share this time.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
-/// Maximum memory that Lua may take on one thread, in bytes.
-pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
 /// Memory that Lua may keep on a thread between two scripts, in bytes.
 pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
 /// Memory up to which Lua collects its garbage to get below [`SCRIPT_SPARE_BYTES_MAX`], in bytes. A larger VM is dropped.

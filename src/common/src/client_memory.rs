@@ -15,9 +15,8 @@ use std::task::Poll;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::limits::{
-    CLIENT_EVICTION_POLL, CLIENT_EVICTION_SLACK_DIVISOR, CLIENT_MEMORY_BYTES_MIN, CLIENT_MEMORY_UNIT_BYTES,
-};
+use crate::limits::{CLIENT_EVICTION_POLL, CLIENT_EVICTION_SLACK_DIVISOR, CLIENT_MEMORY_UNIT_BYTES};
+use crate::resource_plan::MemoryPlan;
 
 tokio::task_local! {
     /// The memory account of the client connection that the current task serves.
@@ -67,7 +66,7 @@ pub struct ClientMemory {
 impl Default for ClientMemory {
     fn default() -> Self {
         Self {
-            limit: AtomicUsize::new(CLIENT_MEMORY_BYTES_MIN as usize),
+            limit: AtomicUsize::new(MemoryPlan::new(None, 0).client_bytes as usize),
             used: AtomicUsize::new(0),
             releasing: AtomicUsize::new(0),
             evicted_clients: AtomicU64::new(0),

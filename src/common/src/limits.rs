@@ -39,8 +39,6 @@ pub const RESP_CONNECTIONS_DEFAULT: usize = 10_000;
 pub const TIME_SLICE_MAX: Duration = Duration::from_micros(500);
 /// Maximum number of nodes of one cluster.
 pub const NODES_MAX: usize = 64;
-/// Lower limit for the default of `client-memory-max`, in bytes. One reply or transaction of the maximum size fits.
-pub const CLIENT_MEMORY_BYTES_MIN: u64 = 96 << 20;
 /// Buffers are charged in multiples of this many bytes, rounded down, so small requests update no shared counter.
 pub const CLIENT_MEMORY_UNIT_BYTES: usize = 4 << 10;
 /// Client eviction frees the excess plus the limit divided by this number, so that it does not run for every request.

@@ -8,8 +8,8 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::command::Condition;
 use quorate_state::map::{ChangeKind, ChangeRecord, KeyEvent, Position, TtlMap};
-use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
+use raft_store::{ApplyObserver, CopyGate};
 use tokio::sync::{Notify, watch};
 
 use crate::digests::Checks;
@@ -35,6 +35,9 @@ pub(crate) struct AppliedState {
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeys,
     pub(crate) checks: Checks,
+    copy_gate: Arc<CopyGate>,
+    /// The size of the map, which can be read while the map is locked.
+    pub(crate) map_bytes: AtomicU64,
     /// The first entry of this node's latest leadership.
     own_first_entry: Mutex<Option<LogId>>,
     /// The index of the entry after the last applied one, or 0 if that is unknown.
@@ -63,6 +66,8 @@ impl AppliedState {
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeys::default(),
             checks: Checks::default(),
+            copy_gate: deps.copy_gate.clone(),
+            map_bytes: AtomicU64::new(0),
             own_first_entry: Mutex::new(None),
             next_index: AtomicU64::new(0),
             deadline: AtomicU64::new(NO_DEADLINE),
@@ -124,6 +129,7 @@ impl ApplyObserver for AppliedState {
         }
         self.version.store(map.version(), Ordering::Release);
         self.has_locked_keys.store(map.txns().has_locked_keys(), Ordering::Release);
+        self.map_bytes.store(map.bytes(), Ordering::Relaxed);
         self.evictor.check_quotas(map);
         self.blocked_keys.on_applied();
         self.update_deadline(map);
@@ -178,7 +184,7 @@ impl ApplyObserver for AppliedState {
     }
 
     fn on_verify(&self, log_id: &LogId, id: u64, map: &TtlMap) {
-        self.checks.start(id, log_id.index, map);
+        self.checks.start(id, log_id.index, map, self.copy_gate.reader());
     }
 
     fn restored(&self, map: &TtlMap) {

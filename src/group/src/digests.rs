@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quorate_base::blocking;
 use quorate_state::map::TtlMap;
 use quorate_state::snapshot::Digests;
+use raft_store::FrozenReader;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::DIGESTS_KEPT_MAX;
@@ -33,7 +34,7 @@ pub(crate) struct Checks(Mutex<VecDeque<Check>>);
 
 impl Checks {
     /// Starts hashing. The check is skipped if too many are running, because each retains the pages written meanwhile.
-    pub(crate) fn start(&self, id: u64, index: u64, map: &TtlMap) {
+    pub(crate) fn start(&self, id: u64, index: u64, map: &TtlMap, reader: FrozenReader) {
         let mut checks = self.0.lock();
         // A proposal that was sent again is in the log twice.
         if checks.iter().any(|check| check.id == id) {
@@ -49,6 +50,7 @@ impl Checks {
         checks.push_back(Check { id, index, digests: digests.clone() });
         blocking::spawn(move || {
             digests.get_or_init(|| frozen.digests());
+            drop(reader);
         });
     }
 

@@ -66,13 +66,14 @@ use propose::Batcher;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::metrics::Histogram;
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_net::transport::{Responder, Service, Transport};
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::Replies;
 use quorate_wal::SharedLog;
 use raft_store::types::TypeConfig;
-use raft_store::{CommitGuard, GroupStateMachine, SharedMap, SnapshotPreloads};
+use raft_store::{CommitGuard, CopyGate, GroupStateMachine, SharedMap, SnapshotPreloads};
 use replication::inbound::Inbound;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -127,6 +128,10 @@ pub struct GroupDeps {
     /// Limits snapshot installation to one replica at a time, because the old map stays in memory until the
     /// new one is complete.
     pub install_permit: Arc<Semaphore>,
+    /// The sizes of the buffers.
+    pub plan: MemoryPlan,
+    /// Limits the memory that writes copy during a snapshot.
+    pub copy_gate: Arc<CopyGate>,
     /// openraft's settings.
     pub raft: Arc<openraft::Config>,
     /// The rate limit for all snapshots that this node sends.

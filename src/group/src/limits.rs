@@ -6,8 +6,6 @@ use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 
 /// Maximum number of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
-/// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
-pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
 /// Maximum number of entries that one group has in flight in Raft, apart from those with only clean-up.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 16;
 /// Replaces [`PROPOSALS_IN_FLIGHT_MAX`] once the entries in flight would together fill one.
@@ -49,8 +47,6 @@ pub const IDLE_SCAN_BATCH_MIN: usize = 2048;
 pub const IDLE_SCAN_DIVISOR: usize = 256;
 /// Maximum number of keys in a follower's read report to its leader. With more, all keys count as read.
 pub const READ_REPORT_KEYS_MAX: usize = 65_536;
-/// Maximum bytes of keyspace events queued on a node for subscribers. Further ones are dropped.
-pub const KEY_EVENTS_WAITING_BYTES_MAX: usize = 32 << 20;
 /// How long a woken blocked client has to pop an element before the next waiter is woken.
 pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Up to this many clients that are blocked on a key are woken one at a time, so they receive its elements in order.
@@ -78,8 +74,6 @@ pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
 pub const UNREPORTED_READS_MAX: usize = 4096;
 /// Maximum number of one group's append requests in flight to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
-/// Maximum bytes of entries in flight to one follower, over all groups. A larger request is sent alone.
-pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 /// Maximum time after an append request for which a new commit index is delayed, to be piggybacked on further
 /// entries.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
@@ -222,8 +216,6 @@ pub const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a recovering replica waits for a voter's response.
 pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Total size of the change buffers of all groups on a node, in bytes.
-pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of changes in one page of the change feed.
 pub const CHANGES_PAGE_MAX: usize = 1024;
 /// Maximum number of latches, and of writes that wait for them, in one group.

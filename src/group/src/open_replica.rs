@@ -86,7 +86,8 @@ impl Group {
         let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
         let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
         let applied = AppliedState::new(id, deps);
-        let mut machine = GroupStateMachine::new(id, deps.snapshots.clone(), applied.clone());
+        let mut machine = GroupStateMachine::new(id, deps.snapshots.clone(), applied.clone())
+            .with_memory_limits(deps.copy_gate.clone(), deps.plan.recovery_batch_bytes);
         let keys_to_remove = deps.manual_repairs.keys_to_remove(id, &deps.snapshots);
         let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
         restored.with_context(|| format!("restoring group {id}"))?;
@@ -145,7 +146,8 @@ impl Group {
         let monitor = deps.transport.task_monitor();
         let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
-        let batcher = Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone());
+        let batcher =
+            Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
         let tick = ticker::tick(leadership.clone(), batcher.clone());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
         let status = Arc::new(Status {

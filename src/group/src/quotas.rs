@@ -117,6 +117,11 @@ impl Quotas {
         self.leadership.map.read().bytes() + self.leadership.applied.evictor.bytes()
     }
 
+    /// Returns the size of the map after the last applied entry, in bytes. It does not wait for the map's lock.
+    pub fn map_bytes(&self) -> u64 {
+        self.leadership.applied.map_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the map has grown by at least `bytes` since this last returned `true`.
     pub fn take_growth(&self, bytes: u64) -> bool {
         let now = self.leadership.map.read().bytes();

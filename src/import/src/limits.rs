@@ -57,13 +57,7 @@ pub(crate) const FIRST_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often that import checks whether its node has become ready.
 pub(crate) const FIRST_START_READY_POLL: Duration = Duration::from_millis(10);
 
-/// The memory limit of that node if the memory of the machine is unknown, in bytes.
-pub(crate) const FIRST_START_MEMORY_BYTES_MAX: u64 = 64 << 40;
-
-/// The bytes of keys or commands that it writes in one batch.
-pub(crate) const FIRST_START_BATCH_BYTES: usize = 4 << 20;
-
-/// The number of commands that it executes in one batch.
+/// The number of commands that this import executes in one batch.
 pub(crate) const FIRST_START_BATCH_COMMANDS: usize = 1000;
 
 /// The bytes that it reads from an append-only file at once.

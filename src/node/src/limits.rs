@@ -29,9 +29,6 @@ pub const ORIGIN_FAILURES_MAX: u32 = 5;
 pub const ORIGIN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// Maximum time for which an origin's circuit breaker stays open.
 pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// The bytes of Pub/Sub messages that a node keeps for a peer that is down or slow. If it drops more, the peer disconnects
-/// its subscribers.
-pub const BROADCAST_BACKLOG_BYTES_MAX: usize = 32 << 20;
 /// The size of a batch of Pub/Sub messages for a peer, in bytes. A larger message is sent alone.
 pub const BROADCAST_BATCH_BYTES: usize = 128 << 10;
 /// How long a node delivers the messages of one batch. The sender repeats the rest.
@@ -124,9 +121,6 @@ pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
 pub const ROUND_COMMANDS_MAX: usize = 16_384;
 /// Maximum estimated size of a round, in bytes. A larger prepare would be staged.
 pub const ROUND_BYTES_MAX: usize = 2 << 20;
-/// Maximum estimated size of the requests that wait for a round or are in one, in bytes. Each node of the cluster has
-/// an equal part, beyond which its clients wait.
-pub const ROUND_QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Replaces [`TXN_UNORDERED_WAIT`] for a round, which first lets the requests commit that waited for its predecessor.
 pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
 /// How long an ordered prepare of a round waits for its keys at first.
@@ -177,14 +171,6 @@ pub const META_TIMEOUT: Duration = Duration::from_secs(5);
 pub const META_CONFLICTS_MAX: usize = 20;
 /// Timeout of administrative RPCs between nodes.
 pub const ADMIN_RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum memory for the newest entries of all groups' logs, in bytes. [`LOG_MEMORY_DIVISOR`] may lower it.
-pub const LOG_MEMORY_BYTES_MAX: u64 = 64 << 20;
-/// The newest entries of all groups' logs take at most `memory-max` divided by this number.
-pub const LOG_MEMORY_DIVISOR: u64 = 16;
-/// Returns the most bytes that the newest entries of all groups' logs take on a node with this `memory-max`.
-pub fn log_memory_max(memory_max: u64) -> u64 {
-    LOG_MEMORY_BYTES_MAX.min(memory_max / LOG_MEMORY_DIVISOR)
-}
 /// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas of the
 /// node's other groups.
 pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
@@ -211,15 +197,14 @@ pub const REPAIR_STALLED_MAX: Duration = Duration::from_secs(3600);
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of measurements of the volume of which the largest counts. One that overlaps a purge misses files.
+pub const VOLUME_SAMPLES: usize = 3;
+/// How often a write that waits for the writes in flight checks the disk again.
+pub const DISK_ADMISSION_POLL: Duration = Duration::from_millis(1);
 /// The longest id of a cluster in a mirrored state, in bytes. Real ones have 32.
 pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
-/// How often a leader queries the other voters for full disks, which is also the timeout of that query.
+/// How often a node queries the others for full disks, which is also the timeout of that query.
 pub const PEER_DISKS_INTERVAL: Duration = Duration::from_millis(500);
-/// Free space, in segments of the log, below which writes of clients are refused. Raft's own entries,
-/// snapshots and purges still need this space.
-pub const DISK_RESERVE_SEGMENTS: u64 = 2;
-/// Free space, in log segments, at which a full disk accepts client writes again.
-pub const DISK_RESUME_SEGMENTS: u64 = 3;
 /// Maximum consecutive attempts to transfer one group's leadership away from a node with a full disk.
 pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
 /// How often a node checks for which groups a snapshot is due.

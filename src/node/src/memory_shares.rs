@@ -12,9 +12,10 @@ use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
+use quorate_common::resource_plan::log_cache_bytes;
 use quorate_group::{Group, GroupNamespaceQuota, GroupQuotas};
 
-use crate::limits::{SHARE_TOLERANCE_DIVISOR, log_memory_max};
+use crate::limits::SHARE_TOLERANCE_DIVISOR;
 use crate::metadata::ClusterMetadata;
 use crate::mirror::STAMPS;
 
@@ -152,7 +153,7 @@ pub(crate) fn group_quota(
 /// Returns the memory available for keys under a node's memory limit, after subtracting the log and the
 /// reserve.
 pub fn keys_bytes_max(memory_max: u64) -> u64 {
-    memory_max - log_memory_max(memory_max) - memory_max / MEMORY_RESERVE_DIVISOR
+    memory_max - log_cache_bytes(memory_max) - memory_max / MEMORY_RESERVE_DIVISOR
 }
 
 /// Returns `max * part / of`, but at least 1.

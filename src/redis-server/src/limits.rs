@@ -131,8 +131,6 @@ pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub const TRACKED_KEYS_MAX: usize = 250_000;
 /// Maximum configurable size of the tracking table, in keys.
 pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
-/// Maximum bytes of the scripts that a node remembers because it has run them.
-pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
 /// The script worker threads for each CPU. A user may use one for scripts and one for commands on large values.

@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind::{Other, QuotaExceeded, StorageFull};
 
-use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX};
+use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES};
 
 use super::*;
 use crate::fault_injection::FlushFault::{After, Before};
@@ -140,7 +140,7 @@ fn persistently_full_disk_disables_writes_before_exhausting_memory() {
         faulty.fail_flush(0, Before(StorageFull));
         assert!(try_write(&store, 1, 20, &[b"new"]).unwrap_err().is_retryable());
     }
-    assert!(leaked < 3 * SNAPSHOT_RESIDENT_BYTES_MAX, "{leaked} bytes may stay in memory");
+    assert!(leaked < 3 * SnapshotLimits::AMPLE.write_cache_bytes, "{leaked} bytes may stay in memory");
     assert!(store.begin(1).unwrap_err().is_retryable());
     assert!(store.commit(&old).unwrap(), "nothing has to be written for this");
     assert!(store.remove(1).unwrap_err().is_retryable());

@@ -44,7 +44,7 @@ impl TestBackend {
     fn try_open(&self) -> Result<SnapshotStore> {
         match self {
             Self::Dir(dir) => SnapshotStore::open(dir.path()),
-            Self::Memory(faulty) => SnapshotStore::open_at(Box::new(faulty.clone())),
+            Self::Memory(faulty) => SnapshotStore::open_simulated(faulty),
         }
     }
 

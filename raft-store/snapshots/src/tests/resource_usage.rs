@@ -1,6 +1,6 @@
 //! Tests that the snapshot store's memory and disk usage stay bounded.
 
-use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX};
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::*;
 
@@ -8,7 +8,7 @@ use super::*;
 fn snapshot_larger_than_resident_limit_round_trips() {
     let (_dir, store) = open();
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
-    let count = SNAPSHOT_RESIDENT_BYTES_MAX / SNAPSHOT_CHUNK_BYTES + 8;
+    let count = SnapshotLimits::AMPLE.write_cache_bytes / SNAPSHOT_CHUNK_BYTES + 8;
     let mut writer = store.begin(1).unwrap();
     (0..count).for_each(|_| writer.put(&chunk).unwrap());
     let snapshot = writer.finish(meta_at(1)).unwrap();

@@ -9,7 +9,7 @@ use super::crash::run_count;
 use super::harness::{Model, ModelRun, OPTIONS, TestWal, entry, id};
 use crate::operation::LogChange;
 use crate::testing::{Fault, FaultyDisk};
-use crate::{SharedLog, WalError, WalOptions};
+use crate::{Disk as _, SharedLog, SpaceLimits, WalError, WalOptions};
 
 const SEGMENT: usize = OPTIONS.segment_bytes as usize;
 
@@ -288,4 +288,56 @@ async fn closing_a_full_log_reports_unwritten_operations() {
     drop(log);
     let log = SharedLog::open_on(Arc::new(disk.after_kill()), SHARED).unwrap();
     assert_eq!(log.group_stats(1).entries, 1);
+}
+
+/// Returns a log that has stalled at its limit, with this many segments still free, and its acknowledged entries.
+fn wal_at_its_limit(
+    disk: &FaultyDisk,
+    free_segments: usize,
+    before: impl FnOnce(&mut TestWal),
+) -> (TestWal, u64) {
+    disk.set_capacity(Some((3 + free_segments) * SEGMENT + 3 * SEGMENT / 2));
+    let mut wal = TestWal::open(disk).unwrap();
+    before(&mut wal);
+    wal.supply.limit_space(kept_free(free_segments + 1));
+    let acknowledged = fill(&mut wal);
+    assert!(wal.supply.is_at_limit() && wal.supply.full().is_none());
+    assert!(disk.free_bytes().unwrap() >= (free_segments * SEGMENT) as u64);
+    (wal, acknowledged)
+}
+
+fn kept_free(segments: usize) -> SpaceLimits {
+    SpaceLimits { kept_free_bytes: (segments * SEGMENT) as u64, ..SpaceLimits::default() }
+}
+
+#[test]
+fn log_leaves_the_space_for_a_snapshot_until_it_is_purged() {
+    let disk = FaultyDisk::default();
+    let (mut wal, acknowledged) = wal_at_its_limit(&disk, 10, |_| ());
+    wal.supply.limit_space(kept_free(11));
+    assert!(!wal.flush());
+    wal.change(LogChange::Purge { group: 1, upto: id(acknowledged - 1, 1) }).unwrap();
+    wal.flush();
+    assert!(wal.flush());
+}
+
+#[test]
+fn entry_of_an_idle_group_does_not_keep_a_stalled_log_from_shrinking() {
+    let disk = FaultyDisk::default();
+    let (mut wal, acknowledged) = wal_at_its_limit(&disk, 10, |wal| wal.append(2, vec![entry(0, 1)]));
+    wal.supply.limit_space(kept_free(11));
+    wal.change(LogChange::Purge { group: 1, upto: id(acknowledged - 1, 1) }).unwrap();
+    wal.flush();
+    assert!(wal.flush());
+    assert_eq!(TestWal::open(&disk.crash(&mut TestRng(1))).unwrap().read(2).unwrap(), [entry(0, 1)]);
+}
+
+#[test]
+fn vote_behind_a_stalled_append_uses_the_space_that_is_kept_free() {
+    let disk = FaultyDisk::default();
+    let (mut wal, _) = wal_at_its_limit(&disk, 10, |_| ());
+    wal.change(vote(1, 9)).unwrap();
+    wal.flush();
+    assert!(wal.flush());
+    assert_eq!(stored_vote(&wal, 1), Some(vec![9]));
 }

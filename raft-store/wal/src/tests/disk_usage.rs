@@ -3,6 +3,7 @@
 use quorate_base::GroupId;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
+use crate::SpaceLimits;
 use crate::disk::Disk as _;
 use crate::operation::LogChange;
 use crate::options::WalOptions;
@@ -201,13 +202,13 @@ fn purged_segments_are_reused_up_to_a_limit() {
     let disk = FaultyDisk::default();
     let files = || disk.list().unwrap().len();
     let mut wal = TestWal::open(&disk).unwrap();
-    wal.supply.state.lock().spare_bytes = Some(u64::MAX);
+    wal.supply.limit_space(SpaceLimits { spare_bytes: u64::MAX, ..SpaceLimits::default() });
     write(&mut wal, 1, 0..200);
     let peak = files();
     purge(&mut wal, 1, 199);
     write(&mut wal, 1, 200..300);
     assert_eq!(files(), peak, "the log grows into its old segments");
-    wal.supply.state.lock().spare_bytes = Some(0);
+    wal.supply.limit_space(SpaceLimits::default());
     purge(&mut wal, 1, 299);
     assert!(files() < peak / 2, "{} of {peak}", files());
 }

@@ -9,11 +9,11 @@ use quorate_base::slot::SLOTS;
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView, PlacementMode};
 use quorate_common::health::{GroupHealth, HealthState, named};
+use quorate_common::resource_plan::VOLUME_BYTES_MIN;
 
 use super::Finding;
 use crate::capacity::node_memory;
 
-const DISK_FREE_MIN: u64 = 1 << 30;
 /// The percentage of the memory limit above which a node counts as nearly full.
 const MEMORY_USED_MAX: u64 = 80;
 /// The nearly-full threshold, in percent of the memory limit, for a node with an eviction policy. Above it,
@@ -323,7 +323,7 @@ fn disk(cluster: &ClusterView) -> Vec<Finding> {
         if let Some(reason) = &node.disk_full {
             let hint = "free space or enlarge the disk; writes resume automatically";
             check.problem(format!("node {} refuses writes: {reason}", node.id), hint);
-        } else if let Some(free) = node.disk_free_bytes.filter(|&free| free < DISK_FREE_MIN.max(used)) {
+        } else if let Some(free) = node.disk_free_bytes.filter(|&free| free < VOLUME_BYTES_MIN.max(used)) {
             // A new snapshot is written next to the old one, so the disk needs as much free space as the data
             // already uses.
             let detail =

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
-use quorate_node::limits::DISK_RESERVE_SEGMENTS;
+use quorate_common::resource_plan::VOLUME_BYTES_MIN;
 use quorate_node::storage::free_bytes;
 use rustix::process::{Resource, getrlimit};
 
@@ -21,8 +21,6 @@ const SYNC_MAX: Duration = Duration::from_millis(20);
 /// The number of open files that a node needs. It is enough for all connections at both addresses of the
 /// Redis protocol, and for peers, HTTP and the log.
 const FILES_MIN: u64 = 2 * RESP_CONNECTIONS_DEFAULT as u64 + 4_096;
-/// The free space below which a node with the default segments refuses writes, in bytes.
-const FREE_MIN: u64 = DISK_RESERVE_SEGMENTS * (64 << 20);
 
 pub(super) fn examine(dir: &Path) -> Vec<Finding> {
     let mut findings = check_data_dir(dir);
@@ -95,11 +93,11 @@ fn sync(took: io::Result<Vec<Duration>>) -> Finding {
 
 fn space(free: io::Result<u64>) -> Finding {
     match free {
-        Ok(free) if free < FREE_MIN => {
+        Ok(free) if free < VOLUME_BYTES_MIN => {
             let detail = format!(
-                "{} of free space; below {}, writes are refused",
+                "{} of free space; a new node needs {}",
                 format_bytes(free),
-                format_bytes(FREE_MIN)
+                format_bytes(VOLUME_BYTES_MIN)
             );
             Finding::problem("disk", detail, "free space, or give the node a larger disk")
         }
@@ -159,7 +157,7 @@ mod tests {
         let ms = |ms| Ok(vec![Duration::from_millis(1), Duration::from_millis(ms), Duration::from_secs(9)]);
         assert!(sync(ms(20)).ok && !sync(ms(21)).ok);
         assert!(!sync(Err(io::Error::other("bad"))).ok);
-        assert!(space(Ok(FREE_MIN)).ok && !space(Ok(FREE_MIN - 1)).ok);
+        assert!(space(Ok(VOLUME_BYTES_MIN)).ok && !space(Ok(VOLUME_BYTES_MIN - 1)).ok);
         assert!(files(None).ok && files(Some(FILES_MIN)).ok && !files(Some(1_024)).ok);
     }
 }

@@ -34,7 +34,7 @@ use tracing::{info, warn};
 
 use crate::config::Sources;
 use crate::limits::{BLOCKED_WORK_TIMEOUT, STARTUP_HOLD_MAX, TLS_FILES_INTERVAL};
-use crate::process_setup;
+use crate::{host, process_setup};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -55,17 +55,18 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 /// Runs a node with the settings from these sources.
 pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     let redis = sources.redis()?;
-    let (mut settings, sources) = sources.settings(&redis)?;
+    let (mut settings, mut sources) = sources.settings(&redis)?;
+    let lowered = host::fit(&mut settings.node, &mut sources).map_err(crate::config::invalid_config)?;
     settings.node.sources = sources;
-    settings.node.memory_max_ceiling = process_setup::memory_max_ceiling();
     let security = crate::config::security(&settings)?;
-    quorate_alloc::configure_malloc();
+    process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
     quorate_alloc::clear_search_path();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
-    for warning in crate::config::environment_warnings().iter().chain(&redis.warnings) {
+    for warning in crate::config::environment_warnings().iter().chain(&redis.warnings).chain(&lowered) {
         warn!("{warning}");
     }
+    host::log_plan(&settings.node);
     for (reason, names) in &redis.unnecessary {
         info!(directives = names.join(" "), "unnecessary Redis directives: {reason}");
     }

@@ -1,4 +1,4 @@
-//! Monitors memory and disks. A leader polls its voters for their disk state and memory limit. If its own
+//! Monitors memory and disks. A node polls the others for their disk state and memory limit. If its own
 //! disk is full, it transfers leadership to a voter with free space.
 
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ impl NodeMonitor {
 
     pub(crate) fn own_resources(&self) -> Resources {
         Resources {
-            is_disk_full: self.storage.is_disk_full(),
+            disk_shortage: self.storage.disk.state().shortage,
             capacity: Capacity::of(&self.storage.own_config),
             group_bytes: self
                 .storage
@@ -47,21 +47,20 @@ impl NodeMonitor {
         }
     }
 
-    /// Background task that polls the disk state and memory limit of the voters of groups led by this node.
+    /// Background task that polls the disk state and memory limit of the other nodes. A node that leads no group needs
+    /// them too, because it refuses the values that are too large for a replica.
     pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
         loop {
-            let led = self.storage.data_groups().filter(|group| group.leads());
-            let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.status().voters()).collect();
-            voters.remove(&self.storage.id);
-            let voters = voters.into_iter().collect();
+            let peers =
+                self.storage.peers().into_keys().filter(|&peer| self.storage.is_alive(peer)).collect();
             let seen = self
                 .admin
-                .call_nodes::<Resources>(voters, &AdminRequest::Resources, PEER_DISKS_INTERVAL)
+                .call_nodes::<Resources>(peers, &AdminRequest::Resources, PEER_DISKS_INTERVAL)
                 .await;
             let admission = &self.requests.writer.admission;
             *admission.full_peers.lock() =
-                seen.iter().filter(|(_, own)| own.is_disk_full).map(|(&node, _)| node).collect();
-            admission.capacities.lock().extend(seen.iter().map(|(&node, own)| (node, own.capacity)));
+                seen.iter().filter_map(|(&node, own)| Some((node, own.disk_shortage?))).collect();
+            admission.record_capacities(seen.iter().map(|(&node, own)| (node, own.capacity)));
             // A replica that is still receiving its snapshot reports less than it will use.
             let mut group_bytes: Vec<_> = seen.into_values().flat_map(|own| own.group_bytes).collect();
             group_bytes.sort_unstable();

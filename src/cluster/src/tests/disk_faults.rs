@@ -84,22 +84,6 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     assert!(node.metrics().contains("\nquorate_disk_full 0\n"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nearly_full_disk_does_not_flap() {
-    let single = SingleNode::start().await;
-    let brink: FakeProbe = |_| Ok((1 << 20) * 5 / 2);
-    single.control().storage.disk.set_probe(brink);
-    let is_full = || {
-        let deps = single.control().storage.replicas.deps();
-        single.control().storage.disk.poll(&deps.log, &deps.snapshots);
-        single.control().storage.disk.state().full.is_some()
-    };
-    assert!(!is_full(), "two segments are the reserve, and more is free");
-    fill(&single.node).await;
-    single.control().storage.disk.set_probe(brink);
-    assert!(is_full(), "writes resume only at three free segments");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn full_disk_transfers_leaderships_and_writes_continue() {
     let cluster = TestCluster::start().await;
@@ -206,7 +190,10 @@ async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
     assert_read_only(&cluster).await;
     fill(cluster.at(other)).await;
     empty(cluster.at(leader)).await;
-    until("it knows of both", || parts.requests.writer.admission.check_voter_disks(&replica).is_err()).await;
+    until("it knows of both", || {
+        parts.requests.writer.admission.check_voter_disks(&replica, || true).is_err()
+    })
+    .await;
     assert_read_only(&cluster).await;
     empty(cluster.at(one)).await;
     write_eventually(cluster.at(1)).await;

@@ -23,4 +23,4 @@ mod vm;
 pub use convert::charge_reply;
 pub use function_library::library_name;
 pub use script::{CalledFunction, MemoryPolicy, Script, ScriptCall, only_reads, sha1_hex};
-pub use vm::{LimitExceeded, ScriptFailure, ScriptHost, check, load_library, run};
+pub use vm::{LimitExceeded, ScriptFailure, ScriptHost, check, load_library, run, set_memory_limit};

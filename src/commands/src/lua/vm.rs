@@ -4,9 +4,12 @@
 //! A script that exceeds its time, memory or stack limit always ends with an error. It can reach the cluster
 //! only through `redis.call`, and leaves no state behind for the next script.
 
+use quorate_common::resource_plan::MemoryPlan;
 use std::any::Any;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
@@ -19,8 +22,8 @@ use super::{
     patterns, redis_library, stdlib, struct_pack,
 };
 use crate::limits::{
-    LIBRARY_LOAD_TIME_MAX, SCRIPT_COLLECTED_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX,
-    SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX,
+    LIBRARY_LOAD_TIME_MAX, SCRIPT_COLLECTED_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX,
+    SCRIPTS_COMPILED_MAX,
 };
 use crate::protocol::Value;
 use crate::protocol::encode::RespVersion;
@@ -78,6 +81,15 @@ struct Compiled<F = Function> {
     chunk: F,
     /// Whether it is a library whose top-level code need not run again for each call.
     is_stateless: bool,
+}
+
+/// The memory limit of each VM, in bytes. Like the VMs, it belongs to the process.
+static MEMORY_LIMIT: LazyLock<AtomicUsize> =
+    LazyLock::new(|| AtomicUsize::new(MemoryPlan::default().script_bytes as usize));
+
+/// Sets the memory that one script may use, in bytes.
+pub fn set_memory_limit(bytes: u64) {
+    MEMORY_LIMIT.store(bytes as usize, Ordering::Relaxed);
 }
 
 thread_local! {
@@ -187,7 +199,7 @@ fn compile_error(reason: impl std::fmt::Display) -> Value {
 impl Vm {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-        lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        lua.set_memory_limit(MEMORY_LIMIT.load(Ordering::Relaxed))?;
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_TIME_CHECK);
         lua.set_global_hook(triggers, |lua, _| {
             check_deadline(lua)?;
@@ -278,7 +290,7 @@ impl Vm {
         }
         let keys = convert::strings_to_lua(&self.lua, &call.keys);
         let arguments = convert::strings_to_lua(&self.lua, &call.arguments);
-        self.lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        self.lua.set_memory_limit(MEMORY_LIMIT.load(Ordering::Relaxed))?;
         Ok((keys?, arguments?))
     }
 

@@ -25,6 +25,7 @@ pub use tls::TlsFiles;
 
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use crate::resource_plan::HostLimits;
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
 /// environment variable ([`settings`]).
@@ -74,9 +75,9 @@ pub struct Config {
     /// The highest `resp_connections` that the limit of open files allows.
     #[serde(skip)]
     pub resp_connections_ceiling: usize,
-    /// The highest `memory_max` that fits into the memory of the machine or container, in bytes.
+    /// The memory and the volume that the node may use.
     #[serde(skip)]
-    pub memory_max_ceiling: u64,
+    pub host: HostLimits,
     /// The text and the source of each setting when the node started. Secrets are hidden.
     #[serde(skip)]
     pub sources: Vec<load::RawSetting>,
@@ -208,7 +209,7 @@ impl Default for Config {
             tcp_keepalive: 300,
             http_connections: crate::limits::HTTP_CONNECTIONS_MAX,
             resp_connections_ceiling: usize::MAX,
-            memory_max_ceiling: u64::MAX,
+            host: HostLimits::default(),
             sources: Vec::new(),
             resp_debug: false,
             sentinel_master_name: "quorate".to_owned(),

@@ -14,6 +14,7 @@ use super::load::similar_setting;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::units::{format_bytes, format_duration, format_size};
 use super::validation::problems;
+use crate::resource_plan::MemoryPlan;
 
 /// The value of a setting on some nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +113,8 @@ pub fn check_ranges(config: &Config) -> Result<(), String> {
 pub struct Capacity {
     /// The memory limit with which the node was started, in bytes.
     own_memory_max: u64,
-    memory_max: u64,
+    /// The memory of its machine or container, in bytes.
+    memory_bytes: Option<u64>,
     resp_connections: usize,
 }
 
@@ -121,14 +123,19 @@ impl Capacity {
     pub fn of(config: &Config) -> Self {
         Self {
             own_memory_max: config.memory_max,
-            memory_max: config.memory_max_ceiling.max(config.memory_max),
+            memory_bytes: config.host.memory_bytes,
             resp_connections: config.resp_connections_ceiling.max(config.resp_connections),
         }
     }
 
     /// Returns the node's memory limit, given that of the cluster if one is set.
     pub fn memory_max(&self, of_cluster: Option<u64>) -> u64 {
-        of_cluster.map_or(self.own_memory_max, |bytes| bytes.min(self.memory_max))
+        of_cluster.map_or(self.own_memory_max, |bytes| bytes.min(self.plan(of_cluster).data_bytes_max))
+    }
+
+    /// Returns the sizes of the node's buffers, given the memory limit of the cluster if one is set.
+    pub fn plan(&self, of_cluster: Option<u64>) -> MemoryPlan {
+        MemoryPlan::new(self.memory_bytes, of_cluster.unwrap_or(self.own_memory_max))
     }
 
     /// Checks that a node can honour the value that `config` has for the setting `name`.
@@ -136,17 +143,20 @@ impl Capacity {
     /// # Errors
     /// A message for the user.
     pub fn check(&self, node: NodeId, name: &str, config: &Config) -> Result<(), String> {
-        let too_large = |bytes: u64| {
-            let (bytes, most) = (format_size(bytes), format_bytes(self.memory_max));
+        let plan = self.plan(None);
+        let too_large = |bytes: u64, most: u64| {
+            let (bytes, most) = (format_size(bytes), format_bytes(most));
             Err(format!(
                 "{name} {bytes} does not fit into the memory of node {node}, which allows at most {most}; choose a \
                  lower value, or give the node more memory"
             ))
         };
         match name {
-            MEMORY_MAX if config.memory_max > self.memory_max => too_large(config.memory_max),
-            "client-memory-max" if config.client_memory_max > self.memory_max => {
-                too_large(config.client_memory_max)
+            MEMORY_MAX if config.memory_max > plan.data_bytes_max => {
+                too_large(config.memory_max, plan.data_bytes_max)
+            }
+            "client-memory-max" if config.client_memory_max > plan.client_bytes_max => {
+                too_large(config.client_memory_max, plan.client_bytes_max)
             }
             "resp-connections" if config.resp_connections > self.resp_connections => Err(format!(
                 "{name} {} exceeds the limit of open files of node {node}, which allows at most {}; choose a lower \
@@ -170,7 +180,7 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
         }
     }
     let (mut config, capacity) = (settings.node, Capacity::of(own));
-    config.memory_max = config.memory_max.min(capacity.memory_max);
+    config.fit_to_host();
     config.resp_connections = config.resp_connections.min(capacity.resp_connections);
     config
 }
@@ -222,10 +232,12 @@ mod tests {
 
     #[test]
     fn small_node_uses_what_it_can_provide_and_says_so() {
-        let own = Config { id: 2, memory_max_ceiling: 6 << 30, ..Config::default() };
+        let mut own = Config { id: 2, ..Config::default() };
+        own.host.memory_bytes = Some(8 << 30);
+        let most = own.memory_plan().data_bytes_max;
         let overrides = Overrides::from([(MEMORY_MAX.to_owned(), "8GiB".to_owned())]);
         let config = effective(&own, &overrides);
-        assert_eq!((config.memory_max, Capacity::of(&own).memory_max(Some(8 << 30))), (6 << 30, 6 << 30));
+        assert_eq!((config.memory_max, Capacity::of(&own).memory_max(Some(8 << 30))), (most, most));
         let shown = describe(&config, &overrides).into_iter().find(|view| view.name == MEMORY_MAX).unwrap();
         assert_eq!(shown.source, "cluster (8GiB is more than the node can provide)");
     }

@@ -43,9 +43,7 @@ use tracing::Span;
 use window::Window;
 
 use crate::leadership::{Leadership, NotLeader};
-use crate::limits::{
-    CLEANUP_DELAY, EVICTIONS_IN_FLIGHT_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_QUEUED_MAX,
-};
+use crate::limits::{CLEANUP_DELAY, EVICTIONS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
 use crate::snapshot::throttle::SnapshotThrottle;
 
 /// The random id of a transaction's latches. It is the same in all groups.
@@ -232,16 +230,23 @@ const ENTRY_COMMANDS_BUCKETS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4
 struct Queued {
     commands: AtomicUsize,
     bytes: AtomicUsize,
+    /// Further proposals are refused. A larger one is accepted alone.
+    bytes_max: usize,
     /// A histogram of the number of commands per packed log entry.
     sizes: Histogram,
 }
 
 impl Batcher {
-    pub(crate) fn spawn(leadership: Leadership, snapshot_throttle: Arc<SnapshotThrottle>) -> Self {
+    pub(crate) fn spawn(
+        leadership: Leadership,
+        snapshot_throttle: Arc<SnapshotThrottle>,
+        bytes_max: u64,
+    ) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued {
             commands: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            bytes_max: bytes_max as usize,
             sizes: histogram(ENTRY_COMMANDS_BUCKETS),
         });
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
@@ -327,8 +332,8 @@ impl Queued {
     fn add(&self, commands: usize, bytes: usize) -> bool {
         let before = self.commands.fetch_add(commands, Ordering::Relaxed);
         let bytes_before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits =
-            before + commands <= PROPOSALS_QUEUED_MAX && bytes_before + bytes <= PROPOSAL_BYTES_QUEUED_MAX;
+        let fits = before + commands <= PROPOSALS_QUEUED_MAX
+            && (bytes_before == 0 || bytes_before + bytes <= self.bytes_max);
         if !fits {
             self.remove(commands, bytes);
         }

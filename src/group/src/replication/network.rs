@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64, put_value};
 use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::metrics::{Histogram, delay_histogram};
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::StoredSnapshot;
 use raft_store::messages;
@@ -38,10 +39,7 @@ use crate::election::stall::PreVoteFilter;
 use crate::leadership::QuorumLoss;
 use crate::leadership::recovery::Recovery;
 use crate::lease::LeaseDemand;
-use crate::limits::{
-    APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF,
-    SNAPSHOT_RETRY_PAUSE,
-};
+use crate::limits::{APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF, SNAPSHOT_RETRY_PAUSE};
 use crate::snapshot::send::{SendError, SnapshotSender};
 use crate::snapshot::throttle::SnapshotThrottle;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
@@ -54,8 +52,17 @@ type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
 
 /// Append latency per follower, from sending entries until the follower acknowledges them, aggregated over
 /// all groups that this node leads.
-#[derive(Debug, Default)]
-pub struct AppendTimes(Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>);
+#[derive(Debug)]
+pub struct AppendTimes {
+    followers: Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>,
+    bytes_in_flight_max: usize,
+}
+
+impl Default for AppendTimes {
+    fn default() -> Self {
+        Self::new(&MemoryPlan::default())
+    }
+}
 
 /// The state of the appends to one follower, shared by all groups that this node leads.
 #[derive(Debug)]
@@ -63,19 +70,19 @@ struct FollowerAppends {
     counts: Mutex<PeerAppends>,
     /// Limits the bytes of entries in flight. A returning node lags in all its groups at once.
     in_flight: Arc<Semaphore>,
-}
-
-impl Default for FollowerAppends {
-    fn default() -> Self {
-        let counts = Mutex::new(PeerAppends { times: delay_histogram(), failed: 0 });
-        Self { counts, in_flight: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
-    }
+    /// A larger request is sent alone.
+    bytes_in_flight_max: usize,
 }
 
 impl FollowerAppends {
+    fn new(bytes_in_flight_max: usize) -> Self {
+        let counts = Mutex::new(PeerAppends { times: delay_histogram(), failed: 0 });
+        Self { counts, in_flight: Arc::new(Semaphore::new(bytes_in_flight_max)), bytes_in_flight_max }
+    }
+
     /// The request's bytes count against the in-flight limit until the permit is dropped.
     async fn acquire(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
-        let bytes = messages::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
+        let bytes = messages::payload_bytes(request).min(self.bytes_in_flight_max);
         if bytes == 0 {
             return None;
         }
@@ -95,13 +102,19 @@ pub struct PeerAppends {
 }
 
 impl AppendTimes {
+    /// Creates the state of a node with this plan.
+    pub fn new(plan: &MemoryPlan) -> Self {
+        Self { followers: Mutex::default(), bytes_in_flight_max: plan.append_bytes as usize }
+    }
+
     fn of(&self, node: NodeId) -> Arc<FollowerAppends> {
-        self.0.lock().entry(node).or_default().clone()
+        let new = || Arc::new(FollowerAppends::new(self.bytes_in_flight_max));
+        self.followers.lock().entry(node).or_insert_with(new).clone()
     }
 
     /// Returns the append statistics of every follower.
     pub fn all(&self) -> BTreeMap<NodeId, PeerAppends> {
-        self.0.lock().iter().map(|(node, appends)| (*node, appends.counts.lock().clone())).collect()
+        self.followers.lock().iter().map(|(node, appends)| (*node, appends.counts.lock().clone())).collect()
     }
 }
 

@@ -123,7 +123,7 @@ pub enum Destination {
         install_permit: Arc<Semaphore>,
     },
     /// A closed replica whose own snapshot is corrupt or gone.
-    Repair(Repair),
+    Repair(Box<Repair>),
 }
 
 struct ReceiveWorker {

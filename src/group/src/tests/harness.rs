@@ -312,6 +312,8 @@ impl Replica {
             appends,
             key_events: Arc::default(),
             key_stats: Arc::default(),
+            plan: Default::default(),
+            copy_gate: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
         };

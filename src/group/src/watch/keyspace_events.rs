@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 use quorate_base::GroupId;
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;
-
-use crate::limits::KEY_EVENTS_WAITING_BYTES_MAX;
 
 /// The keyspace events of one log entry.
 #[derive(Debug)]
@@ -22,15 +21,33 @@ pub struct EntryEvents {
 }
 
 /// A queue of undelivered keyspace events. When it is full, new events are replaced with a marker.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct KeyEventFeed {
+    bytes_max: usize,
     is_enabled: AtomicBool,
     waiting: Mutex<Vec<EntryEvents>>,
     bytes: AtomicUsize,
     arrived: Notify,
 }
 
+impl Default for KeyEventFeed {
+    fn default() -> Self {
+        Self::new(&MemoryPlan::default())
+    }
+}
+
 impl KeyEventFeed {
+    /// Creates the queue of a node with this plan.
+    pub fn new(plan: &MemoryPlan) -> Self {
+        Self {
+            bytes_max: plan.backlog_bytes as usize,
+            is_enabled: AtomicBool::default(),
+            waiting: Mutex::default(),
+            bytes: AtomicUsize::default(),
+            arrived: Notify::new(),
+        }
+    }
+
     /// Enables or disables the collection of events.
     pub fn set_enabled(&self, is_enabled: bool) {
         self.is_enabled.store(is_enabled, Relaxed);
@@ -43,7 +60,7 @@ impl KeyEventFeed {
     pub(crate) fn add(&self, group: GroupId, entry: (u64, u64), events: Vec<KeyEvent>) {
         let mut waiting = self.waiting.lock();
         let before = self.bytes.load(Relaxed);
-        if before <= KEY_EVENTS_WAITING_BYTES_MAX {
+        if before <= self.bytes_max {
             self.bytes.store(before + events.iter().map(KeyEvent::bytes).sum::<usize>(), Relaxed);
             waiting.push(EntryEvents { group, entry, events: Some(events) });
         } else {
@@ -61,7 +78,7 @@ impl KeyEventFeed {
 
     /// Returns whether the queue is half full, so that delivery must not wait for slow subscribers.
     pub fn is_filling(&self) -> bool {
-        self.bytes.load(Relaxed) > KEY_EVENTS_WAITING_BYTES_MAX / 2
+        self.bytes.load(Relaxed) > self.bytes_max / 2
     }
 
     /// Waits for events, and takes them.

@@ -13,13 +13,14 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_state::command::{Invalidation, SkipVersions};
 use quorate_state::map::{ChangeKind, ChangeRecord, Revision, TtlMap};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::limits::{CHANGE_BUFFER_BYTES_MAX, CHANGES_PAGE_MAX};
+use crate::limits::CHANGES_PAGE_MAX;
 
 /// The position of a change in a group's log, or a position between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -112,13 +113,25 @@ pub struct ChangesPage {
 
 /// State shared by the change buffers of a node: the number of buffers that split the memory limit, and a
 /// change notification.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChangeNotifier {
+    bytes_max: usize,
     groups: AtomicUsize,
     changed: Notify,
 }
 
+impl Default for ChangeNotifier {
+    fn default() -> Self {
+        Self::new(&MemoryPlan::default())
+    }
+}
+
 impl ChangeNotifier {
+    /// Creates the state of a node with this plan.
+    pub fn new(plan: &MemoryPlan) -> Self {
+        Self { bytes_max: plan.change_bytes as usize, groups: AtomicUsize::new(0), changed: Notify::new() }
+    }
+
     /// Resolves when a key of any group has changed.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
@@ -148,7 +161,7 @@ impl ChangeBuffer {
     }
 
     pub(crate) fn add(&self, index: u64, changes: Vec<ChangeRecord>) {
-        let share = CHANGE_BUFFER_BYTES_MAX / self.shared.groups.load(Relaxed).max(1);
+        let share = self.shared.bytes_max / self.shared.groups.load(Relaxed).max(1);
         let has_changes = !changes.is_empty();
         let mut buffer = self.buffer.lock();
         if index != buffer.next {
@@ -295,7 +308,7 @@ mod tests {
         assert_eq!(versions(page(8, 7)), Some(vec![1]));
         assert_eq!(page(8, 6), None, "earlier entries were replayed at startup");
         assert_eq!(page(9, 8), None, "the next entry was not buffered either");
-        let many = (CHANGE_BUFFER_BYTES_MAX / bytes_of(&put(1))) as u64;
+        let many = (recent.shared.bytes_max / bytes_of(&put(1))) as u64;
         (9..9 + many).for_each(|index| recent.add(index, vec![put(index)]));
         assert_eq!(page(8 + many, 7), None);
         let (from, length) = (8 + many - 2_000, CHANGES_PAGE_MAX as u64);

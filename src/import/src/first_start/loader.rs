@@ -29,7 +29,7 @@ use tracing::warn;
 use super::command_log::{CommandLog, remove_trim_limit};
 use super::deadline_shift::{shift, shift_command, shift_fields, unshift};
 use super::failed;
-use crate::limits::{FIRST_START_BATCH_BYTES, FIRST_START_BATCH_COMMANDS, FIRST_START_TIMEOUT};
+use crate::limits::{FIRST_START_BATCH_COMMANDS, FIRST_START_TIMEOUT};
 use crate::rdb;
 use crate::validate::{describe, describe_unsupported};
 
@@ -47,6 +47,8 @@ pub(super) struct Loader<'a> {
     commands: Vec<Frame>,
     /// The size of `keys` and `commands`.
     queued_bytes: usize,
+    /// The size at which they are written.
+    batch_bytes: usize,
 }
 
 impl<'a> Loader<'a> {
@@ -60,6 +62,7 @@ impl<'a> Loader<'a> {
             database: "0".into(),
             commands: Vec::new(),
             queued_bytes: 0,
+            batch_bytes: node.config().memory_plan().recovery_batch_bytes as usize,
         }
     }
 
@@ -247,7 +250,7 @@ impl<'a> Loader<'a> {
     }
 
     async fn flush_if_full(&mut self) -> Result<(), Failure> {
-        if self.queued_bytes >= FIRST_START_BATCH_BYTES || self.commands.len() >= FIRST_START_BATCH_COMMANDS {
+        if self.queued_bytes >= self.batch_bytes || self.commands.len() >= FIRST_START_BATCH_COMMANDS {
             self.flush().await?;
         }
         Ok(())

@@ -22,12 +22,13 @@ use quorate_common::config::Config;
 use quorate_common::config::online::EVICTION_POLICY;
 use quorate_common::config::units::format_bytes;
 use quorate_common::namespace::EvictionPolicy;
+use quorate_common::resource_plan::VALUE_COPIES;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use self::loader::Loader;
 use self::redis_files::RedisFiles;
-use crate::limits::{FIRST_START_MEMORY_BYTES_MAX, FIRST_START_READY_POLL, FIRST_START_TIMEOUT};
+use crate::limits::{FIRST_START_READY_POLL, FIRST_START_TIMEOUT};
 
 /// The data directory of the private node while it imports.
 const PARTIAL: &str = "import.partial";
@@ -134,17 +135,19 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
     let started = Instant::now();
     info!(file = %files.name.display(), "importing the data of Redis; clients get LOADING until it is complete");
     let unused_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    // The other settings stay, because they seed the new cluster. Like Redis, the node loads everything and evicts later.
+    // The other settings stay, because they seed the new cluster. Like Redis, the node loads everything and evicts later,
+    // unless the machine is too small for that. Commands would have wrong results after the eviction of their keys.
     let private = Config {
         data_dir: config.data_dir.join(PARTIAL),
         peer: unused_port,
-        memory_max: config.memory_max_ceiling.min(FIRST_START_MEMORY_BYTES_MAX).max(config.memory_max),
-        maxmemory_policy: EvictionPolicy::None,
+        memory_max: import_memory_max(config),
+        maxmemory_policy: if files.has_commands { EvictionPolicy::None } else { config.maxmemory_policy },
         ..config.clone()
     };
     let node =
         ClusterNode::start(private, config.http).await.map_err(|error| failed(format!("{error:#}")))?;
     let loaded = load(&node, files, config.maxmemory_policy).await;
+    let evicted_keys = node.storage().evicted_keys();
     let stopped = node.shutdown_by(Instant::now() + FIRST_START_TIMEOUT).await;
     let (keys, bytes) = loaded?;
     stopped.map_err(failed)?;
@@ -153,6 +156,12 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         took_ms = started.elapsed().as_millis() as u64,
         "imported the data of Redis; its files are not read again"
     );
+    if evicted_keys > 0 {
+        warn!(
+            evicted_keys,
+            "the data of Redis does not fit into this node's memory, so the eviction policy was applied"
+        );
+    }
     if keys == 0 {
         warn_of_unused_dump(config, Some(files));
     }
@@ -164,6 +173,12 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         );
     }
     Ok(())
+}
+
+/// Returns the highest memory limit that leaves the buffers for the largest value that the node accepts.
+fn import_memory_max(config: &Config) -> u64 {
+    let plan = config.memory_plan();
+    plan.data_bytes_max.saturating_sub(VALUE_COPIES * config.value_max as u64).max(config.memory_max)
 }
 
 /// Returns the number of keys in the node, and their bytes.

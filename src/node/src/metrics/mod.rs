@@ -104,7 +104,7 @@ impl NodeInner {
             "Replicas that stay closed because they have committed entries which their groups have lost.";
         scrape.gauge("quorate_replicas_diverged", help).value(self.storage.replicas.diverged().len());
         let help = "Free disk space below which client writes are rejected.";
-        scrape.gauge("quorate_disk_reserve_bytes", help).value(self.storage.disk.reserve_bytes);
+        scrape.gauge("quorate_disk_reserve_bytes", help).value(self.storage.disk.plan.reserve_bytes);
         if let Some(free) = disk.free_bytes {
             let help = "Free space on the data directory's file system.";
             scrape.gauge("quorate_disk_free_bytes", help).value(free);

@@ -21,8 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::RedisCommands;
 use crate::limits::{
-    BROADCAST_BACKLOG_BYTES_MAX, BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE,
-    REQUEST_TIMEOUT_DEFAULT,
+    BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE, REQUEST_TIMEOUT_DEFAULT,
 };
 use crate::requests::Requests;
 use crate::rpc;
@@ -34,6 +33,8 @@ const MESSAGE_EXTRA_BYTES: usize = 256;
 pub(crate) struct Broadcasts {
     requests: Arc<Requests>,
     started_at: Instant,
+    /// The bytes of messages to keep for a peer that is down or slow. If more are dropped, it disconnects its subscribers.
+    backlog_bytes_max: usize,
     outboxes: Mutex<BTreeMap<NodeId, Outbox>>,
     /// For each peer, its stream and the number of the next message to deliver.
     expected: Mutex<BTreeMap<NodeId, (u64, u64)>>,
@@ -80,8 +81,8 @@ impl Outbox {
     }
 
     /// Queues a message. Messages whose publishers still wait are never dropped, because they are the backpressure.
-    fn push(&mut self, body: Bytes) -> oneshot::Receiver<Bytes> {
-        while self.bytes > BROADCAST_BACKLOG_BYTES_MAX
+    fn push(&mut self, body: Bytes, bytes_max: usize) -> oneshot::Receiver<Bytes> {
+        while self.bytes > bytes_max
             && self.messages.front().is_some_and(|oldest| oldest.response_tx.is_closed())
         {
             self.dropped_at = self.pop().map(|dropped| dropped.published_at);
@@ -132,7 +133,14 @@ impl Outbox {
 
 impl Broadcasts {
     pub(crate) fn new(requests: Arc<Requests>) -> Self {
-        Self { requests, started_at: Instant::now(), outboxes: Mutex::default(), expected: Mutex::default() }
+        let backlog_bytes_max = requests.router.storage.own_config.memory_plan().backlog_bytes as usize;
+        Self {
+            requests,
+            backlog_bytes_max,
+            started_at: Instant::now(),
+            outboxes: Mutex::default(),
+            expected: Mutex::default(),
+        }
     }
 
     /// Delivers the new messages of a peer's batch, and returns a result for each message of a prefix of the batch. The
@@ -185,7 +193,7 @@ impl Broadcasts {
         let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(peer).or_insert_with(Outbox::open);
         let is_skipped = mutant!(SkipSuspectedNode) && self.requests.router.is_unresponsive(peer);
-        let response = (!is_skipped).then(|| outbox.push(body));
+        let response = (!is_skipped).then(|| outbox.push(body, self.backlog_bytes_max));
         if !std::mem::replace(&mut outbox.is_sending, true) {
             task::spawn(self.clone().drain_outbox(peer));
         }

@@ -1,70 +1,131 @@
 //! The disk monitor: tracks free space and decides whether clients may write.
 //!
-//! The leader rejects client writes (`disk-full`, not applied) while the log or snapshot store is full, or
-//! free space is below the reserve. Deletes are rejected too, since they use log space and free none until
-//! the next snapshot. Reads, Raft's own entries, metadata writes, ticks and purges continue, using the
-//! reserve. Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
+//! The log always leaves the space for the snapshot that frees it. If it reaches that limit, writes wait while the
+//! node takes the snapshot. That is no [`Shortage`], for which the leader rejects client writes (`disk-full`, not
+//! applied). Reads, Raft's own entries, metadata writes, ticks and purges always continue. Writes resume
+//! automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!
 //! A leader with a full disk transfers its groups to healthy voters with free space. It also rejects writes
 //! while most voters' disks are full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::Config;
+use quorate_common::config::units::format_bytes;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::resource_plan::DiskPlan;
 use quorate_group::Group;
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::SharedLog;
+use quorate_wal::SpaceLimits;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
+use super::disk_usage::{DataSizes, used_bytes};
 use super::identity::IdentityFile;
 use crate::Storage;
-use crate::limits::{
-    DISK_CHECK_INTERVAL, DISK_FULL_TRANSFERS_MAX, DISK_RESERVE_SEGMENTS, DISK_RESUME_SEGMENTS,
-};
+use crate::limits::{DISK_ADMISSION_POLL, DISK_CHECK_INTERVAL, DISK_FULL_TRANSFERS_MAX, VOLUME_SAMPLES};
 use crate::rpc::Declined;
 
 /// Returns the bytes available to an unprivileged process on a directory's file system.
 pub(crate) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
+/// Why a disk counts as full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Shortage {
+    /// More data would leave no space for its snapshots. Writes that add none are accepted, such as deletes.
+    TooMuchData,
+    /// Something else has taken the space. All writes are refused, because even a delete needs the log.
+    NoSpace,
+}
+
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DiskState {
     pub free_bytes: Option<u64>,
-    /// Why the disk counts as full, or `None` if clients may write.
+    /// The kind of shortage, or `None` if clients may write.
+    pub shortage: Option<Shortage>,
+    /// Its description for the user.
     pub full: Option<String>,
+    /// The bytes by which the log may still grow.
+    pub(super) log_headroom_bytes: u64,
 }
 
 /// Monitors the disk that contains the data directory.
 pub struct DiskMonitor {
     dir: PathBuf,
-    /// The disk is full while fewer bytes than this are free.
-    pub(crate) reserve_bytes: u64,
-    /// A full disk stays full until this many bytes are free.
-    pub(super) resume_bytes: u64,
+    pub(crate) plan: DiskPlan,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
+    /// The latest measurements of the space that the node has, free or used.
+    volume_samples: Mutex<VecDeque<u64>>,
+    /// The bytes of writes that may begin before the disk is checked again.
+    admissible_bytes: AtomicI64,
+    /// The bytes of the writes that have begun and are not applied yet.
+    bytes_in_flight: AtomicU64,
+    /// Notified while the log waits for a snapshot.
+    pub(super) needs_purge: Notify,
     /// The number of consecutive leadership transfer attempts for each group.
     attempts: Mutex<BTreeMap<GroupId, u32>>,
 }
 
+/// A write that may add its bytes to the data, until this is dropped.
+pub(crate) struct WriteInFlight<'a> {
+    disk: &'a DiskMonitor,
+    bytes: u64,
+}
+
+impl Drop for WriteInFlight<'_> {
+    fn drop(&mut self) {
+        self.disk.bytes_in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Returns the shortage, and its description. Pure.
+fn shortage(
+    plan: &DiskPlan,
+    free_bytes: u64,
+    volume_bytes: u64,
+    data: &DataSizes,
+    before: Option<Shortage>,
+) -> Option<(Shortage, String)> {
+    let required = if before == Some(Shortage::NoSpace) { plan.resume_bytes } else { plan.reserve_bytes };
+    if free_bytes < required {
+        return Some((
+            Shortage::NoSpace,
+            format!("{free_bytes} bytes are free and {required} are kept in reserve"),
+        ));
+    }
+    let needed = data.volume_needed(plan) + if before.is_some() { plan.segment_bytes } else { 0 };
+    if volume_bytes >= needed {
+        return None;
+    }
+    let [data, needed, volume] = [data.all_maps, needed, volume_bytes].map(format_bytes);
+    Some((
+        Shortage::TooMuchData,
+        format!("{data} of data need {needed} for snapshots and the log, and it has {volume}"),
+    ))
+}
+
 impl DiskMonitor {
-    /// Creates a disk monitor. `probe` measures the free space. The reserve is proportional to the log
-    /// segment size.
+    /// Creates a disk monitor. `probe` measures the free space.
     pub fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
-            reserve_bytes: config.log_segment.saturating_mul(DISK_RESERVE_SEGMENTS),
-            resume_bytes: config.log_segment.saturating_mul(DISK_RESUME_SEGMENTS),
+            plan: config.disk_plan(),
             probe: Mutex::new(probe),
-            state: Mutex::default(),
+            state: Mutex::new(DiskState { log_headroom_bytes: u64::MAX, ..DiskState::default() }),
+            volume_samples: Mutex::new(VecDeque::from_iter(config.host.volume_bytes)),
+            admissible_bytes: AtomicI64::new(0),
+            bytes_in_flight: AtomicU64::new(0),
+            needs_purge: Notify::new(),
             attempts: Mutex::default(),
         }
     }
@@ -74,21 +135,40 @@ impl DiskMonitor {
         self.state.lock().clone()
     }
 
-    /// Checks the free space now, and logs when the disk becomes full or stops being full.
-    pub fn poll(&self, log: &SharedLog, snapshots: &SnapshotStore) {
+    fn free_bytes(&self) -> Option<u64> {
         let probe = self.probe.lock().clone();
-        let free_bytes = probe(&self.dir).ok();
-        let mut state = self.state.lock();
-        let store_full = log.full().or_else(|| snapshots.full());
-        let full = store_full.or_else(|| self.short_of_space(free_bytes, state.full.is_some()));
-        match (&state.full, &full) {
-            (None, Some(why)) => {
-                tracing::error!(why, "disk full: client writes are rejected, reads continue")
-            }
-            (Some(_), None) => tracing::info!(free_bytes, "disk no longer full: clients may write again"),
-            _ => {}
-        }
-        *state = DiskState { free_bytes, full };
+        probe(&self.dir).ok()
+    }
+
+    /// Measures the space that the node has. Another program or a resized volume changes it.
+    pub(super) async fn measure_volume(&self) {
+        let dir = self.dir.clone();
+        let Ok(used) = blocking::run(move || used_bytes(&dir)).await else { return };
+        let Some(free) = self.free_bytes() else { return };
+        let mut samples = self.volume_samples.lock();
+        samples.push_front(free.saturating_add(used));
+        samples.truncate(VOLUME_SAMPLES);
+    }
+
+    /// Returns the space that the node has. Space that another program has freed is remembered until the next
+    /// measurement, because the log may use it before then.
+    fn volume_bytes(&self, free_bytes: u64) -> u64 {
+        let mut samples = self.volume_samples.lock();
+        let Some(newest) = samples.front_mut() else { return u64::MAX };
+        *newest = free_bytes.max(*newest);
+        samples.iter().copied().max().unwrap_or(u64::MAX)
+    }
+
+    /// Counts a write that is about to be proposed.
+    pub(crate) fn begin_write(&self, bytes: usize) -> WriteInFlight<'_> {
+        self.admissible_bytes.fetch_sub(bytes as i64, Ordering::Relaxed);
+        self.bytes_in_flight.fetch_add(bytes as u64, Ordering::Relaxed);
+        WriteInFlight { disk: self, bytes: bytes as u64 }
+    }
+
+    /// Returns whether the data still fits if this write and all those in flight add their bytes to it.
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        self.admissible_bytes.load(Ordering::Relaxed) >= bytes as i64
     }
 
     /// Checks that the data directory exists. Writes to its open files would not reveal its loss.
@@ -102,16 +182,21 @@ impl DiskMonitor {
         }
     }
 
-    fn short_of_space(&self, free_bytes: Option<u64>, was_full: bool) -> Option<String> {
-        let required = if was_full { self.resume_bytes } else { self.reserve_bytes };
-        let free = free_bytes.filter(|&free| free < required)?;
-        Some(format!("{free} bytes are free and {required} are kept in reserve"))
-    }
-
-    pub(crate) fn check(&self, node: NodeId, group: GroupId) -> Result<(), Declined> {
-        let Some(why) = self.state.lock().full.clone() else { return Ok(()) };
+    /// Refuses a write that the shortage does not allow. `adds_data` is called only if there is one.
+    pub(crate) fn check(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        adds_data: impl FnOnce() -> bool,
+    ) -> Result<(), Declined> {
+        let DiskState { shortage: Some(shortage), full: Some(why), .. } = self.state() else { return Ok(()) };
+        let remedy = match shortage {
+            Shortage::TooMuchData if !adds_data() => return Ok(()),
+            Shortage::TooMuchData => "delete keys, free space",
+            Shortage::NoSpace => "free space",
+        };
         let detail = format!(
-            "the disk of node {node} is full: {why}; free space in {} or enlarge the disk, and writes \
+            "the disk of node {node} is full: {why}; {remedy} in {} or enlarge the disk, and writes \
              resume automatically",
             self.dir.display()
         );
@@ -141,13 +226,72 @@ impl DiskMonitor {
     }
 }
 
-/// Returns the bytes that an unprivileged process may still write to a directory's file system.
-pub fn free_bytes(dir: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(dir)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
 impl Storage {
+    fn data_sizes(&self) -> DataSizes {
+        let mut sizes = DataSizes { snapshots: self.snapshots.stored_bytes(), ..DataSizes::default() };
+        for replica in self.replicas.all() {
+            let bytes = replica.quotas().map_bytes();
+            sizes.all_maps += bytes;
+            sizes.largest_map = sizes.largest_map.max(bytes);
+        }
+        sizes
+    }
+
+    /// Checks the disk now, limits the log, and logs when the disk becomes full or stops being full.
+    pub fn poll_disk(&self) {
+        let Self { disk, replicas, .. } = self;
+        let deps = replicas.deps();
+        let mut state = disk.state.lock();
+        let bytes_in_flight = disk.bytes_in_flight.load(Ordering::Relaxed);
+        let data = self.data_sizes();
+        let free_bytes = disk.free_bytes();
+        let free = free_bytes.unwrap_or(u64::MAX);
+        let volume = free_bytes.map_or(u64::MAX, |free| disk.volume_bytes(free));
+
+        let kept_free_bytes = disk.plan.kept_free_bytes + data.next_snapshot_bytes();
+        let log_headroom_bytes = free.saturating_sub(kept_free_bytes + disk.plan.segment_bytes);
+        // The log grows to the size of the snapshots before it is purged again.
+        let spare_bytes = data.snapshots.min(log_headroom_bytes / 2);
+        let spare_bytes = spare_bytes - spare_bytes % disk.plan.segment_bytes;
+        deps.log.limit_space(SpaceLimits { kept_free_bytes, spare_bytes, is_short: free < kept_free_bytes });
+        if deps.log.is_at_space_limit() {
+            disk.needs_purge.notify_one();
+        }
+        let unused = volume.saturating_sub(data.volume_needed(&disk.plan));
+        let admissible = disk.plan.data_bytes_max(unused.saturating_add(disk.plan.overhead_bytes));
+        disk.admissible_bytes.store(admissible as i64 - bytes_in_flight as i64, Ordering::Relaxed);
+
+        let store_full =
+            deps.log.full().or_else(|| deps.snapshots.full()).map(|why| (Shortage::NoSpace, why));
+        let found = store_full.or_else(|| shortage(&disk.plan, free, volume, &data, state.shortage));
+        let (mut shortage, full) = found.unzip();
+        // A delete would wait in vain if the log cannot grow, and the snapshot that frees it does not fit.
+        if shortage.is_some() && deps.log.is_at_space_limit() && volume < data.snapshots + kept_free_bytes {
+            shortage = Some(Shortage::NoSpace);
+        }
+        match (&state.full, &full) {
+            (None, Some(why)) => {
+                tracing::error!(why, "disk full: client writes are rejected, reads continue")
+            }
+            (Some(_), None) => tracing::info!(free_bytes, "disk no longer full: clients may write again"),
+            _ => {}
+        }
+        *state = DiskState { free_bytes, shortage, full, log_headroom_bytes };
+    }
+
+    /// Waits until a write [fits](DiskMonitor::admits), or until it is known whether the data does. Writes that replace
+    /// data must not be refused, and only applying them shows whether they do.
+    pub(crate) async fn await_disk(&self, bytes: usize, deadline: Instant) {
+        loop {
+            self.poll_disk();
+            let is_alone = self.disk.bytes_in_flight.load(Ordering::Relaxed) == 0;
+            if is_alone || self.disk.admits(bytes) || self.is_disk_full() || Instant::now() >= deadline {
+                return;
+            }
+            sleep(DISK_ADMISSION_POLL).await;
+        }
+    }
+
     /// Monitors the disk until the log or snapshot store fails, and records that as a fatal failure. The
     /// caller then transfers leaderships and stops the replicas. If the log has failed or its directory is
     /// gone, requests are rejected immediately. A snapshot store failure is fatal because the log would grow
@@ -156,7 +300,7 @@ impl Storage {
         let deps = self.replicas.deps();
         let mut checks_without_dir = 0;
         loop {
-            self.disk.poll(&deps.log, &deps.snapshots);
+            self.poll_disk();
             let failed =
                 deps.log.health().map_err(|error| format!("the log cannot be written any more: {error}"));
             // Require two consecutive failures, and skip the check while the identity file is being replaced:
@@ -174,8 +318,41 @@ impl Storage {
             }
             tokio::select! {
                 () = self.check_disk.notified() => {}
-                () = tokio::time::sleep(DISK_CHECK_INTERVAL) => {}
+                () = sleep(DISK_CHECK_INTERVAL) => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn kind(free: u64, volume: u64, data: u64, before: Option<Shortage>) -> Option<Shortage> {
+        let data = DataSizes { all_maps: data, largest_map: data, snapshots: 0 };
+        shortage(&DiskPlan::new(Some(64 * MIB), MIB), free, volume, &data, before).map(|(kind, _)| kind)
+    }
+
+    #[test]
+    fn nearly_full_disk_does_not_flap() {
+        let with_free = |free, before| kind(free, 64 * MIB, 0, before);
+        assert_eq!(with_free(5 * MIB / 2, None), None, "two segments are the reserve, and more is free");
+        assert_eq!(with_free(MIB, None), Some(Shortage::NoSpace));
+        assert!(
+            with_free(5 * MIB / 2, Some(Shortage::NoSpace)).is_some(),
+            "writes resume only at three segments"
+        );
+        assert_eq!(with_free(3 * MIB, Some(Shortage::NoSpace)), None);
+    }
+
+    #[test]
+    fn data_is_limited_to_what_the_plan_says() {
+        let most = DiskPlan::new(Some(64 * MIB), MIB).data_bytes_max(64 * MIB);
+        let with_data = |data, before| kind(30 * MIB, 64 * MIB, data, before);
+        assert_eq!((with_data(most, None), with_data(most + 2, None)), (None, Some(Shortage::TooMuchData)));
+        assert!(with_data(most, Some(Shortage::TooMuchData)).is_some());
+        assert_eq!(with_data(most - MIB, Some(Shortage::TooMuchData)), None);
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
+use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::chunk::Value;
 use quorate_state::command::Content;
@@ -174,7 +175,8 @@ impl FrozenViews {
         let Some((view, last_used)) = views.get_mut(&id) else {
             let detail = format!(
                 "the transfer was cancelled: it was not read for {} s, or transfers retained too much data that has since \
-                 changed (1/{FROZEN_VIEWS_MEMORY_DIVISOR} of --memory-max, or all of it for backups); start it again",
+                 changed (at most 1/{FROZEN_VIEWS_MEMORY_DIVISOR} of --memory-max, or all of it for backups, if the node has \
+                 that much memory left); start it again",
                 FROZEN_VIEW_IDLE_TIMEOUT.as_secs()
             );
             return Err(Error::of_read(ErrorKind::Timeout, detail));
@@ -195,7 +197,7 @@ impl FrozenViews {
 
     /// Drops idle views, measures the others, and drops the largest until each purpose is within its limit. `map_of` returns
     /// the present map of a group. This may take long, so it must not run on the event loop.
-    pub(crate) fn enforce_limits(&self, memory_max: u64, map_of: impl Fn(GroupId) -> Option<SharedMap>) {
+    pub(crate) fn enforce_limits(&self, config: &Config, map_of: impl Fn(GroupId) -> Option<SharedMap>) {
         let Some(_measuring) = self.measuring.try_lock() else { return };
         let views = self.views.lock().clone();
         let mut measured: BTreeMap<(Option<&Key>, u64), Sharing> = BTreeMap::new();
@@ -218,9 +220,10 @@ impl FrozenViews {
         }
         let mut measured: Vec<Sharing> = measured.into_values().collect();
         measured.sort_by_key(|sharing| Reverse(sharing.bytes));
+        let retained_max = config.memory_plan().retained_bytes;
         let limits = [
-            (Purpose::Client, memory_max / FROZEN_VIEWS_MEMORY_DIVISOR),
-            (Purpose::Backup, memory_max),
+            (Purpose::Client, retained_max.min(config.memory_max / FROZEN_VIEWS_MEMORY_DIVISOR)),
+            (Purpose::Backup, retained_max),
             (Purpose::Migration, u64::MAX),
         ];
         let mut total = 0;
@@ -259,18 +262,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn views_are_dropped_if_they_retain_too_much_or_are_idle() {
         let views = FrozenViews::default();
+        let config = Config { memory_max: 8 * MIB, ..Config::default() };
         let [small, large] = [1, 4].map(|mib| insert(&views, Purpose::Client, mib));
         let backup = insert(&views, Purpose::Backup, 4);
         let migration = insert(&views, Purpose::Migration, 16);
-        views.enforce_limits(8 * MIB, |_| None);
+        views.enforce_limits(&config, |_| None);
         assert_eq!(views.retained_bytes(), 21 * MIB);
         assert_eq!([small, large, backup].map(|id| views.touch(id).is_ok()), [true, false, true]);
 
         tokio::time::advance(FROZEN_VIEW_IDLE_TIMEOUT).await;
-        views.enforce_limits(8 * MIB, |_| None);
+        views.enforce_limits(&config, |_| None);
         assert_eq!(views.retained_bytes(), 16 * MIB);
         views.remove(migration);
-        views.enforce_limits(8 * MIB, |_| None);
+        views.enforce_limits(&config, |_| None);
         assert!(!views.is_in_use());
     }
 }

@@ -1,6 +1,7 @@
 //! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
 
 mod disk_monitor;
+mod disk_usage;
 mod frozen_views;
 pub mod identity;
 mod memory_charge;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-pub use disk_monitor::{DiskMonitor, free_bytes};
+pub use disk_monitor::{DiskMonitor, Shortage};
+pub use disk_usage::{free_bytes, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub use identity::{ClusterMembership, IdentityFile, NodeIdentity, PendingRecovery};
 pub use memory_charge::MemoryCharge;
@@ -24,6 +26,7 @@ use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::online::{self, Capacity, Overrides};
 use quorate_common::config::{Config, units};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
@@ -32,7 +35,6 @@ pub use saves::{SaveError, SaveStatus};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
-use crate::limits::log_memory_max;
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
@@ -147,7 +149,7 @@ impl Storage {
     /// Puts the settings of the cluster into effect.
     pub fn configure(&self, overrides: &Overrides) {
         let config = online::effective(&self.own_config, overrides);
-        self.replicas.deps().log.set_cache_bytes(log_memory_max(config.memory_max));
+        self.replicas.deps().log.set_cache_bytes(config.memory_plan().log_cache_bytes);
         let memory_max = overrides.get(online::MEMORY_MAX).and_then(|text| units::size(text).ok());
         *self.cluster_memory_max.lock() = memory_max;
         self.config.store(Arc::new(config));
@@ -157,6 +159,11 @@ impl Storage {
     /// example after a restart, and a leader that believed it would evict keys.
     pub(crate) fn memory_max_of(&self, capacity: &Capacity) -> u64 {
         capacity.memory_max(*self.cluster_memory_max.lock())
+    }
+
+    /// Like [`Self::memory_max_of`], for the sizes of that node's buffers.
+    pub(crate) fn plan_of(&self, capacity: &Capacity) -> MemoryPlan {
+        capacity.plan(*self.cluster_memory_max.lock())
     }
 
     /// Returns the random id of the data directory.
@@ -315,7 +322,7 @@ impl Storage {
             let storage = storage.clone();
             move |group| Some(storage.replicas.get(group)?.map().clone())
         };
-        blocking::spawn(move || storage.views.enforce_limits(storage.config().memory_max, map_of));
+        blocking::spawn(move || storage.views.enforce_limits(&storage.config(), map_of));
     }
 
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.

@@ -223,14 +223,14 @@ impl Replicas {
             tracing::error!(group, why = self.why_kept_closed(group), "the replica stays closed");
             ids.retain(|&id| id != group);
         }
-        let cores = blocking::cores();
+        let at_once = blocking::cores().min(self.deps.plan.loading_groups);
         let opening = |id| {
             let (deps, floor, started) = (self.deps.clone(), self.floor(id), self.started);
             // Each group opens in its own task, so that the groups also compute in parallel and not only wait
             // in parallel.
             tokio::spawn(async move { Group::open(id, &deps, floor, started).await })
         };
-        let mut groups = futures_util::stream::iter(ids).map(opening).buffer_unordered(cores);
+        let mut groups = futures_util::stream::iter(ids).map(opening).buffer_unordered(at_once);
         let mut count = 0;
         while let Some(group) = groups.next().await {
             match group? {

@@ -37,6 +37,8 @@ pub struct Policy {
 pub(crate) struct GroupStats {
     /// The bytes by which the log may still grow without taking the disk space of the next snapshot.
     pub(crate) headroom_bytes: u64,
+    /// Whether the log cannot grow until it is purged, and the group's snapshot fits on the disk.
+    pub(crate) frees_log: bool,
     /// The approximate bytes of log written since the group's last snapshot.
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
@@ -91,7 +93,14 @@ impl Policy {
         if stats.corrupt && !paused && stats.waited >= pause_after(CORRUPT_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
-        if paused || stats.in_flight || stats.new_bytes == 0 {
+        if stats.in_flight || stats.new_bytes == 0 {
+            return None;
+        }
+        // Writes are waiting, and the earlier attempts may have failed only because the data did not fit then.
+        if stats.frees_log && (stats.failures == 0 || stats.waited >= SNAPSHOT_CHECK_INTERVAL) {
+            return Some(stats.new_bytes as f64);
+        }
+        if paused {
             return None;
         }
         let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.keys));
@@ -169,6 +178,17 @@ mod tests {
         };
         assert_eq!((with_headroom(4999, 5001), with_headroom(5000, 5000)), (None, Some(1.0)));
         assert_eq!((with_headroom(999, 0), with_headroom(1000, 0)), (None, Some(1.0)));
+    }
+
+    #[test]
+    fn log_at_its_limit_makes_any_new_entry_worth_a_snapshot() {
+        let at_limit = |new_bytes, failures, waited| {
+            POLICY
+                .urgency(&GroupStats { frees_log: true, failures, ..stats(new_bytes, 1 << 20, waited) })
+                .is_some()
+        };
+        assert!(at_limit(1, 0, 0) && !at_limit(0, 0, 0));
+        assert!(at_limit(1, 9, 1) && !at_limit(1, 9, 0));
     }
 
     #[test]

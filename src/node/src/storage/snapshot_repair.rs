@@ -83,8 +83,11 @@ impl Storage {
     async fn fetch_snapshot(&self, node: NodeId, need: &NeedsSnapshot) -> anyhow::Result<u64> {
         let deps = self.replicas.deps();
         let repair = Repair { deps: deps.clone(), need: need.clone(), from: node };
-        let receiver =
-            SnapshotReceiver::spawn(need.group, deps.snapshots.clone(), Destination::Repair(repair));
+        let receiver = SnapshotReceiver::spawn(
+            need.group,
+            deps.snapshots.clone(),
+            Destination::Repair(Box::new(repair)),
+        );
         *self.repairing.lock() = Some((need.group, receiver));
         let body = wire::body(need.group, |out| put_u64(out, need.at_least));
         let response = tokio::select! {

@@ -6,6 +6,7 @@
 //! Let L be `snapshot-log`, and S be `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) the
 //! larger of C(g) and L.
 //!
+//! - The log always leaves the space for the next snapshot. At that limit, every group with new entries takes one.
 //! - A group's log is at most L / 4 + T(g) + W(g), where W(g) is what is written while its snapshot is queued
 //!   and being taken. During a bulk load it is at most 4 L + W(g), or T(g) + W(g) plus the map's growth.
 //! - While a follower catches up from the snapshot, the log grows until only the space for the next snapshot is left.
@@ -32,12 +33,15 @@ use quorate_base::{GroupId, blocking};
 use quorate_common::metrics::Scrape;
 use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
+use quorate_snapshots::disk_bytes_for;
 use quorate_util::clock::wall_ms;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::snapshot_policy::{GroupStats, Policy};
 use crate::Storage;
-use crate::limits::{FILLING_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_STAGGER_STEPS};
+use crate::limits::{
+    DISK_CHECK_INTERVAL, FILLING_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_STAGGER_STEPS,
+};
 
 /// The last snapshot of one group.
 #[derive(Debug, Clone, Copy)]
@@ -108,6 +112,11 @@ impl Snapshots {
         self.taken.lock().get(&group).map_or(0, |taken| taken.saved_ms)
     }
 
+    /// Returns the stored bytes of the current snapshots, as last measured.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.bytes.lock().values().sum()
+    }
+
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
     }
@@ -118,12 +127,13 @@ impl Storage {
     pub async fn take_snapshots(self: Arc<Self>) {
         loop {
             let before = self.map_bytes();
-            tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL).await;
+            let _ = timeout(SNAPSHOT_CHECK_INTERVAL, self.disk.needs_purge.notified()).await;
             let (groups, filling) =
                 (self.replicas.all(), grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN);
             let policy = self.snapshot_policy();
             self.forget_closed(&groups);
             self.measure_snapshots().await;
+            self.disk.measure_volume().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
             for group in &groups {
                 group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
@@ -140,6 +150,21 @@ impl Storage {
                 let _ = self.take_snapshot(group).await;
                 group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
             }
+            self.purge_retained_log(&groups).await;
+        }
+    }
+
+    /// Gives up the entries that are kept for lagging followers, if the log stays at its limit although it was purged.
+    async fn purge_retained_log(&self, groups: &[Arc<Group>]) {
+        let log = &self.replicas.deps().log;
+        if !log.is_at_space_limit() {
+            return;
+        }
+        sleep(DISK_CHECK_INTERVAL).await;
+        if log.is_at_space_limit() {
+            for group in groups {
+                group.snapshots().purge_up_to_snapshot(0).await;
+            }
         }
     }
 
@@ -148,9 +173,8 @@ impl Storage {
     pub async fn pace_transfers(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let (mut measured_at, mut written_before) = (Instant::now(), deps.log.stats().written_bytes);
-        let mut spare_bytes = 0;
         loop {
-            tokio::time::sleep(PACE_INTERVAL).await;
+            sleep(PACE_INTERVAL).await;
             let (now, written) = (Instant::now(), deps.log.stats().written_bytes);
             deps.snapshot_throttle.adapt(
                 now - measured_at,
@@ -158,17 +182,11 @@ impl Storage {
                 self.config().snapshot_rate,
             );
             (measured_at, written_before) = (now, written);
-            let (policy, headroom_bytes) = (self.snapshot_policy(), self.log_headroom_bytes());
-            // The log grows to the size of the snapshots before it is purged again.
-            let spare = (self.snapshots.bytes.lock().values().sum::<u64>()).min(headroom_bytes / 2);
-            let spare = spare - spare % self.config().log_segment;
-            if std::mem::replace(&mut spare_bytes, spare) != spare {
-                deps.log.set_spare_bytes(spare);
-            }
+            let (policy, headroom_bytes) = (self.snapshot_policy(), self.disk.state().log_headroom_bytes);
             for group in self.replicas.all() {
                 group.pace_catch_ups(headroom_bytes);
                 let [_, new_bytes] = group.snapshots().log_bytes_and_new();
-                if policy.exceeds_retention(new_bytes, headroom_bytes)
+                if (policy.exceeds_retention(new_bytes, headroom_bytes) || deps.log.is_at_space_limit())
                     && group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some()
                 {
                     tracing::warn!(
@@ -184,13 +202,6 @@ impl Storage {
     fn snapshot_policy(&self) -> Policy {
         let config = self.config();
         Policy::new(config.snapshot_log, Duration::from_secs(config.snapshot_interval))
-    }
-
-    /// Returns by how many bytes the log may grow and still leave the disk's reserve and the space for the largest snapshot.
-    fn log_headroom_bytes(&self) -> u64 {
-        let snapshot_bytes = self.snapshots.bytes.lock().values().copied().max().unwrap_or(0);
-        let free_bytes = self.disk.state().free_bytes.unwrap_or(u64::MAX);
-        free_bytes.saturating_sub(self.disk.resume_bytes).saturating_sub(snapshot_bytes)
     }
 
     fn map_bytes(&self) -> BTreeMap<GroupId, u64> {
@@ -213,7 +224,8 @@ impl Storage {
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [_, new_bytes] = group.snapshots().log_bytes_and_new();
         GroupStats {
-            headroom_bytes: self.log_headroom_bytes(),
+            headroom_bytes: self.disk.state().log_headroom_bytes,
+            frees_log: self.frees_log(map_bytes),
             new_bytes,
             changes: group.snapshots().changes_since_snapshot(),
             keys: group.snapshots().key_count(),
@@ -225,6 +237,12 @@ impl Storage {
             filling,
             corrupt: self.replicas.deps().snapshots.is_corrupt(group.id()),
         }
+    }
+
+    /// Returns whether the log is at its limit, and the snapshot of a map of this size fits.
+    fn frees_log(&self, map_bytes: u64) -> bool {
+        let needed = disk_bytes_for(map_bytes) + self.disk.plan.snapshot_reserve_bytes;
+        self.replicas.deps().log.is_at_space_limit() && self.disk.state().free_bytes >= Some(needed)
     }
 
     /// Takes a snapshot of a replica. The error says why there is none.
@@ -301,7 +319,7 @@ async fn unless_full<T>(
             if let Some(why) = full() {
                 return why;
             }
-            tokio::time::sleep(SNAPSHOT_REQUEST_INTERVAL).await;
+            sleep(SNAPSHOT_REQUEST_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -314,8 +332,6 @@ async fn unless_full<T>(
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-
-    use tokio::time::timeout;
 
     use super::*;
 

@@ -25,7 +25,7 @@ use super::Coordinator;
 use super::delegation::DelegatedProposal;
 use super::shares::{AttemptResult, Failure, GroupShare, Shares, total_bytes};
 use crate::deadline::{deadline_in, left, millis_until};
-use crate::limits::{ROUND_FORWARDS_MAX, ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE};
+use crate::limits::{ROUND_FORWARDS_MAX, ROUTE_PAUSE};
 use crate::metadata::META_GROUP;
 use crate::routing::{record_forwarded, unknown, wait_deadline};
 use crate::rpc;
@@ -54,11 +54,11 @@ impl Coordinator {
             sleep_until(wait_deadline(deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
         }
         let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
-        let charge = (total_bytes(shares) * nodes).min(ROUND_QUEUE_BYTES_MAX);
+        let charge = (total_bytes(shares) * nodes).min(self.queue_bytes_max);
         let Ok(_charged) = timeout_at(deadline, self.queue_budget.acquire_many(charge as u32)).await else {
             let detail = format!(
                 "this node's cross-group writes filled its {} bytes of their queue until the deadline; try again",
-                ROUND_QUEUE_BYTES_MAX / nodes
+                self.queue_bytes_max / nodes
             );
             return Err(Error::not_applied(ErrorKind::Timeout, detail).into());
         };

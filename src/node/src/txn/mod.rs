@@ -46,7 +46,7 @@ use tokio::time::Instant;
 
 use crate::WriteOk;
 use crate::errors::{contention_timeout, just_migrated, no_key, nothing_written};
-use crate::limits::{ROUND_QUEUE_BYTES_MAX, ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR, TXN_START_TIME_AGE_MAX};
+use crate::limits::{ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR, TXN_START_TIME_AGE_MAX};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
@@ -82,6 +82,8 @@ pub struct Coordinator {
     queue: RoundQueue,
     /// The bytes that this node may have in any queue for rounds, times the number of nodes.
     queue_budget: Semaphore,
+    /// The size of the requests that wait for a round or are in one. Each node of the cluster has an equal part.
+    queue_bytes_max: usize,
     /// The prepares that this node has sent.
     pub prepares: PrepareCounts,
 }
@@ -94,6 +96,7 @@ impl Coordinator {
         resolver: Arc<Resolver>,
     ) -> Self {
         let router = writer.router.clone();
+        let queue_bytes_max = router.storage.own_config.memory_plan().round_bytes as usize;
         Self {
             router,
             reader,
@@ -101,7 +104,8 @@ impl Coordinator {
             writer,
             resolver,
             queue: RoundQueue::default(),
-            queue_budget: Semaphore::new(ROUND_QUEUE_BYTES_MAX),
+            queue_budget: Semaphore::new(queue_bytes_max),
+            queue_bytes_max,
             prepares: PrepareCounts::default(),
         }
     }

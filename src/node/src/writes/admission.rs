@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
@@ -16,6 +17,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::rate_limit::RateLimiter;
+use quorate_common::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
@@ -28,18 +30,29 @@ use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
 use crate::routing::Router;
 use crate::rpc::Declined;
+use crate::storage::Shortage;
 
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
     or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
     (over HTTP: PATCH /v1/cluster/config or /v1/namespaces/default)";
 
+/// The memory that a node uses and its limit, in bytes.
+#[derive(Clone, Copy)]
+struct NodeMemory {
+    node: NodeId,
+    used: u64,
+    limit: u64,
+}
+
 /// Decides whether this node accepts a request.
 pub struct Admission {
     router: Arc<Router>,
     /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
-    pub full_peers: Mutex<BTreeSet<NodeId>>,
+    pub full_peers: Mutex<BTreeMap<NodeId, Shortage>>,
     /// The capacities of the other nodes, as last polled.
     pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
+    /// Whether one of those nodes has a lower memory limit than this one.
+    has_smaller_peer: AtomicBool,
     /// The memory that the groups on other nodes use, in bytes, as last polled.
     pub group_bytes: Mutex<BTreeMap<GroupId, u64>>,
     /// The rate limits of the namespaces.
@@ -52,9 +65,18 @@ impl Admission {
             router,
             full_peers: Mutex::default(),
             capacities: Mutex::default(),
+            has_smaller_peer: AtomicBool::new(false),
             group_bytes: Mutex::default(),
             rates: RateLimiter::default(),
         }
+    }
+
+    /// Records the capacities that other nodes have reported.
+    pub fn record_capacities(&self, reported: impl IntoIterator<Item = (NodeId, Capacity)>) {
+        self.capacities.lock().extend(reported);
+        let own = self.router.storage.config().memory_max;
+        self.has_smaller_peer
+            .store(self.memory_limits().values().any(|&limit| limit < own), Ordering::Relaxed);
     }
 
     /// Rejects a write if this node's disk has failed or is full, most voters' disks are full, or the memory
@@ -66,20 +88,49 @@ impl Admission {
         if group == META_GROUP || batch.count == 0 {
             return Ok(());
         }
-        let checked = self.router.storage.disk.check(self.router.id, group);
-        let checked = checked.and_then(|()| self.check_voter_disks(replica));
+        let adds_data = || adds_data(replica, batch);
+        let checked = self.router.storage.disk.check(self.router.id, group, adds_data);
+        let checked = checked.and_then(|()| self.check_voter_disks(replica, adds_data));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
         // Transactions must release their locks, and senders learn their outcomes, even when memory or disk is full.
         checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
     }
 
-    /// Rejects commands that need more memory if the node is at its memory limit and nothing can be evicted.
+    /// Returns the memory of the group's node that has the least left. Every replica stores what the leader accepts.
+    fn fullest_node(&self, group: GroupId) -> NodeMemory {
+        let storage = &self.router.storage;
+        let own =
+            NodeMemory { node: storage.id, used: storage.memory_bytes(), limit: storage.config().memory_max };
+        let Some(metadata) =
+            self.has_smaller_peer.load(Ordering::Relaxed).then(|| self.router.metadata()).flatten()
+        else {
+            return own;
+        };
+        let bytes_of = |group: GroupId| match storage.replicas.get(group) {
+            Some(replica) => replica.quotas().map_bytes(),
+            None => self.group_bytes.lock().get(&group).copied().unwrap_or(0),
+        };
+        let mut fullest = own;
+        for (node, limit) in self.memory_limits() {
+            if limit >= own.limit || !metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&node)) {
+                continue;
+            }
+            let groups = metadata.groups.iter().filter(|(_, nodes)| nodes.contains(&node));
+            let used = log_cache_bytes(limit) + groups.map(|(&group, _)| bytes_of(group)).sum::<u64>();
+            if limit + fullest.used < fullest.limit + used {
+                fullest = NodeMemory { node, used, limit };
+            }
+        }
+        fullest
+    }
+
+    /// Rejects commands that need more memory if a node of the group is at its memory limit and nothing can be evicted.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
         if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
             self.router.storage.measure_memory();
         }
-        let (used, limit) = (self.router.storage.memory_bytes(), self.router.storage.config().memory_max);
+        let NodeMemory { node, used, limit } = self.fullest_node(replica.id());
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
         let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
@@ -87,9 +138,8 @@ impl Admission {
             let available = if replica.quotas().can_evict() { limit } else { limit.saturating_sub(used) };
             if bytes > available && replica.quotas().are_known() {
                 let detail = format!(
-                    "a value of {bytes} bytes does not fit into the memory of node {}, which uses {used} of \
-                     {limit} bytes; {MEMORY_REMEDIES}",
-                    self.router.id
+                    "a value of {bytes} bytes does not fit into the memory of node {node}, which uses {used} of \
+                     {limit} bytes; {MEMORY_REMEDIES}"
                 );
                 return Err(Declined::Error(
                     Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id()),
@@ -100,7 +150,8 @@ impl Admission {
             return Ok(());
         }
         // Lowering the limit leaves the node the memory that it was started with.
-        let provided = limit.max(self.router.storage.own_config.memory_max);
+        let provided =
+            if node == self.router.id { limit.max(self.router.storage.own_config.memory_max) } else { limit };
         let allowed =
             if used - limit < provided / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
         let has_script_reserve = used - limit < provided / MEMORY_SCRIPT_RESERVE_DIVISOR;
@@ -116,21 +167,29 @@ impl Admission {
             return Err(Declined::NotLeader(None));
         }
         let detail = format!(
-            "node {} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {MEMORY_REMEDIES}",
-            self.router.id
+            "node {node} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {MEMORY_REMEDIES}"
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 
     /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction would
-    /// remove the other keys of the group, and then the string.
+    /// remove the other keys of the group, and then the string. Also rejects any string that a node of the group lacks
+    /// the buffers for.
     ///
     /// The sender checks this, because the first chunk does not tell the leader whether the value is evictable.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
         let Some(metadata) = self.router.metadata() else { return Ok(()) };
         let Some(share) = group_quota(&metadata, &self.memory_limits(), group) else { return Ok(()) };
+        let value_limit = metadata.groups.get(&group).and_then(|nodes| self.value_limit(nodes));
         for set in command.nested().chain([command]).filter_map(Command::as_set) {
             let bytes = set.value.len() as u64;
+            if let Some((most, node)) = value_limit.filter(|(most, _)| bytes > *most) {
+                let detail = format!(
+                    "a value of {bytes} bytes is too large for node {node}, whose memory allows {most}; give it \
+                     more memory, or lower --memory-max"
+                );
+                return Err(Error::not_applied(ErrorKind::TooLarge, detail).group(group));
+            }
             let has_ttl = !matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep);
             if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(has_ttl) {
                 let detail = format!(
@@ -143,6 +202,15 @@ impl Admission {
         Ok(())
     }
 
+    /// Returns the largest value that all these nodes can buffer, and the node that limits it.
+    fn value_limit(&self, nodes: &BTreeSet<NodeId>) -> Option<(u64, NodeId)> {
+        let storage = &self.router.storage;
+        let mut capacities = self.capacities.lock().clone();
+        capacities.insert(storage.id, Capacity::of(&storage.own_config));
+        let limit_of = |node: &NodeId| Some((storage.plan_of(capacities.get(node)?).value_bytes_max, *node));
+        nodes.iter().filter_map(limit_of).min()
+    }
+
     /// Returns the `memory-max` of this node, and of the other nodes whose capacity is known.
     pub fn memory_limits(&self) -> BTreeMap<NodeId, u64> {
         let storage = &self.router.storage;
@@ -151,19 +219,27 @@ impl Admission {
         others.chain([(storage.id, storage.config().memory_max)]).collect()
     }
 
-    /// Fails with `disk-full` unless a majority of the group's voters has free disk space.
-    pub fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {
-        let full = self.full_peers.lock().clone();
-        if full.is_empty() {
+    /// Fails with `disk-full` unless a majority of the group's voters has the disk space for a write.
+    pub fn check_voter_disks(
+        &self,
+        replica: &Group,
+        adds_data: impl FnOnce() -> bool,
+    ) -> Result<(), Declined> {
+        let mut shortages = self.full_peers.lock().clone();
+        if shortages.is_empty() {
             return Ok(());
         }
+        if !adds_data() {
+            shortages.retain(|_, shortage| *shortage == Shortage::NoSpace);
+        }
+        let full: BTreeSet<NodeId> = shortages.into_keys().collect();
         let voters = replica.status().voters();
         if is_majority(voters.difference(&full).count(), &voters) {
             return Ok(());
         }
         let full: Vec<String> = full.intersection(&voters).map(|node| format!("node {node}")).collect();
         let detail = format!(
-            "the disks of most voters of group {} are full ({}); free space in their data directories or \
+            "the disks of most voters of group {} are full ({}); delete keys, free space in their data directories or \
              enlarge the disks, and writes resume automatically",
             replica.id(),
             full.join(", "),
@@ -176,8 +252,9 @@ impl Admission {
     /// would let writes resume.
     pub fn others_have_free_space(&self, replica: &Group) -> bool {
         let voters = replica.status().voters();
+        let full = self.full_peers.lock();
         let others =
-            voters.difference(&self.full_peers.lock()).filter(|&&node| node != self.router.id).count();
+            voters.iter().filter(|&node| *node != self.router.id && !full.contains_key(node)).count();
         is_majority(others, &voters)
     }
 
@@ -226,6 +303,12 @@ fn copied_bytes(replica: &Group, batch: &Batch) -> Option<u64> {
         }
     }
     bytes
+}
+
+fn adds_data(replica: &Group, batch: &Batch) -> bool {
+    let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else { return true };
+    let map = replica.map().read();
+    commands.iter().any(|command| command.growth_on(&map) != Growth::None)
 }
 
 fn only_settles_outcomes(batch: &Batch) -> bool {

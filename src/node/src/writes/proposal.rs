@@ -30,6 +30,7 @@ use super::large_command::staged_batch;
 use crate::deadline::{left, millis_until};
 use crate::errors::contention_timeout;
 use crate::limits::{LEADER_CHECK_INTERVAL, ROUTE_PAUSE, TXN_LEADER_SEARCH_MAX};
+use crate::metadata::META_GROUP;
 use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded, too_large, unknown, wait_deadline};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
@@ -253,6 +254,10 @@ impl Writer {
         let Some(replica) = self.router.storage.replicas.get(group) else {
             return Err(Declined::NotLeader(None));
         };
+        let storage = &self.router.storage;
+        if !storage.disk.admits(batch.commands.len()) && group != META_GROUP && !batch.is_cleanup() {
+            Box::pin(storage.await_disk(batch.commands.len(), wait_deadline(deadline))).await;
+        }
         self.admission.admit_write(&replica, &batch)?;
         // A leader that has lost its quorum commits nothing, so the outcome would be unknown.
         if replica.is_proposing() && replica.status().leader().is_none() {
@@ -283,10 +288,11 @@ impl Writer {
         };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();
+        let _in_flight = storage.disk.begin_write(bytes);
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => {
-                self.router.storage.check_disk.notify_one();
+                storage.check_disk.notify_one();
                 Err(declined(group, bytes, deadline, error))
             }
             Err(_) => Err(Declined::Error(unknown(

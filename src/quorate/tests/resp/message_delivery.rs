@@ -1,7 +1,7 @@
 //! While both nodes run, a subscriber receives every message in order or is disconnected.
 
 use quorate_checker::pubsub::{Published, Subscription, check};
-use quorate_node::limits::BROADCAST_BACKLOG_BYTES_MAX;
+use quorate_common::resource_plan::MemoryPlan;
 use rustix::process::Signal;
 
 use crate::support::{AuthCluster, GROUP_COUNTS, Redis, ThreeNodes};
@@ -48,7 +48,9 @@ async fn messages_for_a_paused_node_are_delivered_late_or_disconnect_its_subscri
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut publisher = cluster.redis(0).await;
         // The second round publishes more than a node keeps for a peer.
-        for (padding, is_disconnected) in [(0, false), (BROADCAST_BACKLOG_BYTES_MAX / 16, true)] {
+        for (padding, is_disconnected) in
+            [(0, false), (MemoryPlan::default().backlog_bytes as usize / 16, true)]
+        {
             let subscriber = subscribe(&cluster, 2, "c").await;
             let mut published = Vec::new();
             publish(&mut publisher, &mut published, "PUBLISH c {}").await;

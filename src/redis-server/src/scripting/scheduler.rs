@@ -19,6 +19,7 @@ use quorate_commands::protocol::Value;
 use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
+use quorate_common::resource_plan::MemoryPlan;
 use quorate_node::deadline::Deadline;
 use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_state::command::Condition;
@@ -33,7 +34,7 @@ use super::{execute, forward};
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
     READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_KEYS_MAX,
-    SCRIPT_RESULTS_BYTES_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
+    SCRIPT_RESULTS_BYTES_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX,
 };
 use crate::shares::Shares;
 use crate::{command_table, commit_order};
@@ -94,14 +95,8 @@ pub(crate) struct ScriptScheduler {
     /// The bytes of writes that wait for their commit.
     results: Shares<Owner>,
     cache: Mutex<ScriptCache>,
+    cache_bytes_max: usize,
     queues: Mutex<Queues<QueuedJob>>,
-}
-
-impl Default for ScriptScheduler {
-    fn default() -> Self {
-        let results = Shares::new(SCRIPT_RESULTS_BYTES_MAX);
-        Self { threads: WorkerPool::default(), results, cache: Mutex::default(), queues: Mutex::default() }
-    }
 }
 
 impl std::fmt::Debug for ScriptScheduler {
@@ -120,6 +115,16 @@ struct ScriptCache {
 }
 
 impl ScriptScheduler {
+    pub(crate) fn new(plan: &MemoryPlan) -> Self {
+        Self {
+            threads: WorkerPool::default(),
+            results: Shares::new(SCRIPT_RESULTS_BYTES_MAX),
+            cache: Mutex::default(),
+            cache_bytes_max: plan.script_cache_bytes as usize,
+            queues: Mutex::default(),
+        }
+    }
+
     pub(super) fn cached(&self, sha: &str) -> Option<Arc<Script>> {
         self.cache.lock().by_sha.get(sha).cloned()
     }
@@ -131,7 +136,7 @@ impl ScriptScheduler {
     /// Caches a script. A full cache is cleared first; clients resend scripts after `NOSCRIPT`.
     pub(super) fn add_to_cache(&self, script: &Arc<Script>) {
         let mut cache = self.cache.lock();
-        if cache.bytes + script.code.len() > SCRIPTS_KNOWN_BYTES_MAX {
+        if cache.bytes + script.code.len() > self.cache_bytes_max {
             *cache = ScriptCache::default();
         }
         if cache.by_sha.contains_key(&script.sha) {

@@ -259,29 +259,29 @@ pub const SETTINGS: &[Setting] = &[
         name: "memory-max",
         value: "SIZE",
         default: Some("4GiB"),
-        help: "Memory limit for this node's data and log; the eviction policy applies near the limit. In a \
-             container (cgroup) with a memory limit, the default is half of that limit",
+        help: "Memory limit for this node's data and log; the eviction policy applies near the limit. The default \
+             is half of a container's (cgroup's) memory limit, and at most half of the machine's memory",
         apply: |s, t| assign(&mut s.node.memory_max, size(t)),
     },
     Setting {
         name: "client-memory-max",
         value: "SIZE",
         default: Some("0"),
-        help: "Limit for all client buffers; above it the largest clients are disconnected. 0: an eighth of --memory-max, at least 96MiB",
+        help: "Limit for all client buffers; above it the largest clients are disconnected. 0: an eighth of --memory-max, at least 96MiB if that fits",
         apply: |s, t| assign(&mut s.node.client_memory_max, size(t)),
     },
     Setting {
         name: "value-max",
         value: "SIZE",
         default: Some("64MiB"),
-        help: "Maximum size of a value",
+        help: "Maximum size of a value; lowered if the memory is too small for it",
         apply: |s, t| assign(&mut s.node.value_max, size(t).and_then(narrow_size)),
     },
     Setting {
         name: "log-segment",
         value: "SIZE",
         default: Some("64MiB"),
-        help: "Size of a write-ahead log segment",
+        help: "Size of a write-ahead log segment; lowered on a small volume",
         apply: |s, t| assign(&mut s.node.log_segment, size(t)),
     },
     Setting {

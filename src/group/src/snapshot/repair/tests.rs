@@ -52,6 +52,8 @@ impl Disk {
             appends: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
+            plan: Default::default(),
+            copy_gate: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
         };

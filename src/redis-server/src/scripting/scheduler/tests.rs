@@ -66,7 +66,7 @@ async fn start_node() -> (ClusterNode, tempfile::TempDir) {
 #[ignore = "long: many keys or requests"]
 async fn key_limit_applies_to_scripts_but_not_to_commands() {
     let (node, _dir) = start_node().await;
-    let scripts = Arc::new(ScriptScheduler::default());
+    let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
     let keys: Vec<Bytes> = (0..70_000).map(|number| format!("k{number}").into()).collect();
     let command = |name: &str, key: &Bytes| {
         let command = quorate_commands::commands::find(name.as_bytes()).unwrap();
@@ -88,8 +88,10 @@ async fn key_limit_applies_to_scripts_but_not_to_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_panic_fails_one_request_and_is_counted() {
     let (node, _dir) = start_node().await;
-    let (scripts, incr) =
-        (Arc::new(ScriptScheduler::default()), quorate_commands::commands::find(b"incr").unwrap());
+    let (scripts, incr) = (
+        Arc::new(ScriptScheduler::new(&MemoryPlan::default())),
+        quorate_commands::commands::find(b"incr").unwrap(),
+    );
     let (panics_before, rounds) = (task_supervision::panics(), quorate_base::blocking::cores() as i64 + 1);
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
     for round in 1..=rounds {

@@ -1,0 +1,39 @@
+//! The memory and disk space that the store may use, which depend on the machine.
+
+/// The resources of a [`SnapshotStore`](crate::SnapshotStore). The default suits a machine with ample memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotLimits {
+    /// The most written bytes that all volumes keep in memory. Beyond this, a volume is closed to free its share.
+    pub write_cache_bytes: usize,
+    /// The same for the bytes that were read.
+    pub read_cache_bytes: usize,
+    /// The most threads that build a map from one snapshot. There are never more of them than cores.
+    pub readers: usize,
+    /// The most snapshots that are loaded at the same time, likewise.
+    pub loads: usize,
+    /// The disk space that snapshots leave free for the metadata of volumes and for the log, in bytes.
+    pub reserved_bytes: u64,
+}
+
+impl SnapshotLimits {
+    /// The limits on a machine with ample memory and disk space.
+    pub const AMPLE: Self = Self {
+        write_cache_bytes: 32 << 20,
+        read_cache_bytes: usize::MAX,
+        readers: 16,
+        loads: usize::MAX,
+        reserved_bytes: 16 << 20,
+    };
+}
+
+impl Default for SnapshotLimits {
+    fn default() -> Self {
+        Self::AMPLE
+    }
+}
+
+/// Returns the most disk space that a snapshot of `bytes` takes. sled stores values in slots of fixed sizes, which
+/// adds up to 50 %.
+pub fn disk_bytes_for(bytes: u64) -> u64 {
+    (bytes / 2).saturating_mul(3)
+}

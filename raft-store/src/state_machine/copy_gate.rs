@@ -1,0 +1,82 @@
+//! Limits the memory that copy-on-write takes while a frozen map is read.
+//!
+//! Each write to a frozen map copies a page, so small writes can double the map's size before its snapshot is
+//! complete. The reader releases each page that it has passed. Near the memory limit, entries therefore wait until
+//! the reader has freed as much as they will copy. This happens on every replica, and changes only when an entry is
+//! applied.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use openraft::type_config::TypeConfigExt as _;
+use quorate_base::limits::{COPIED_BYTES_PER_COMMAND, COPY_WAIT_MS_MAX, COPY_WAIT_POLL_MS};
+
+use crate::types::TypeConfig;
+
+/// Delays log entries while the heap is too large for the pages that they would copy. All groups of a node share it.
+#[derive(Debug)]
+pub struct CopyGate {
+    heap_bytes_max: u64,
+    heap_bytes: fn() -> u64,
+    readers: AtomicUsize,
+}
+
+/// Counts as a reader of a frozen map until it is dropped.
+#[derive(Debug)]
+pub struct FrozenReader(Arc<CopyGate>);
+
+impl Default for CopyGate {
+    fn default() -> Self {
+        Self::new(u64::MAX)
+    }
+}
+
+impl CopyGate {
+    /// Creates a gate that keeps the allocated memory of the process within `heap_bytes_max`.
+    pub fn new(heap_bytes_max: u64) -> Self {
+        Self { heap_bytes_max, heap_bytes: quorate_alloc::allocated_bytes, readers: AtomicUsize::new(0) }
+    }
+
+    /// Registers a reader that releases a frozen map as it goes, and depends on no client or peer.
+    pub fn reader(self: &Arc<Self>) -> FrozenReader {
+        self.readers.fetch_add(1, Ordering::Relaxed);
+        FrozenReader(self.clone())
+    }
+
+    /// Returns whether an entry of this many commands should wait.
+    pub(super) fn is_closed(&self, commands: usize) -> bool {
+        let copied = (commands as u64 * COPIED_BYTES_PER_COMMAND).min(self.heap_bytes_max / 8);
+        self.readers.load(Ordering::Relaxed) > 0 && (self.heap_bytes)() + copied > self.heap_bytes_max
+    }
+
+    pub(super) async fn wait(&self, commands: usize) {
+        for _ in 0..COPY_WAIT_MS_MAX / COPY_WAIT_POLL_MS {
+            if !self.is_closed(commands) {
+                return;
+            }
+            TypeConfig::sleep(Duration::from_millis(COPY_WAIT_POLL_MS)).await;
+        }
+    }
+}
+
+impl Drop for FrozenReader {
+    fn drop(&mut self) {
+        self.0.readers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_waits_only_for_a_reader_and_if_its_copies_do_not_fit() {
+        let gate = Arc::new(CopyGate { heap_bytes: || 99 << 20, ..CopyGate::new(100 << 20) });
+        assert!(!gate.is_closed(4096));
+        let reader = gate.reader();
+        assert!(gate.is_closed(129) && !gate.is_closed(128));
+        drop(reader);
+        assert!(!gate.is_closed(4096));
+    }
+}

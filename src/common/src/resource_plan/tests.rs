@@ -1,0 +1,110 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::config::validation::{MEMORY_MAX_MIN, problems};
+
+/// Returns sizes from `min` to 1 TiB, with as many in each power of two.
+fn sizes(min: u64) -> impl Strategy<Value = u64> {
+    (min.ilog2()..40, any::<u64>()).prop_map(move |(bits, low)| ((1 << bits) + low % (1 << bits)).max(min))
+}
+
+fn config(memory: u64, volume: u64, memory_max: u64) -> Config {
+    let host = HostLimits { memory_bytes: Some(memory), volume_bytes: Some(volume) };
+    Config { id: 1, host, memory_max, ..Config::default() }
+}
+
+proptest! {
+    #[test]
+    fn parts_never_exceed_the_memory(limit in sizes(MEMORY_BYTES_MIN), wanted in sizes(MEMORY_MAX_MIN)) {
+        // Without `..`, a new part does not compile until it is counted here.
+        let MemoryPlan {
+            data_bytes_max, client_bytes_max, client_bytes, value_bytes_max, proposal_bytes, round_bytes, script_bytes,
+            allocator_bytes, log_cache_bytes, log_queue_bytes, append_bytes, change_bytes, backlog_bytes,
+            script_cache_bytes, snapshot_write_bytes, snapshot_read_bytes, loading_groups, loading_threads,
+            recovery_batch_bytes, heap_bytes_max, retained_bytes,
+        } = MemoryPlan::new(Some(limit), wanted);
+        let data = wanted.min(data_bytes_max);
+        let fixed = PROCESS_BYTES + data + data / FRAGMENTATION_DIVISOR + allocator_bytes;
+        // A flush encodes the unflushed half of the written bytes twice.
+        let snapshots = 2 * snapshot_write_bytes + snapshot_read_bytes;
+        let queues = log_queue_bytes + append_bytes + change_bytes + 2 * backlog_bytes + script_cache_bytes;
+        let requests = client_bytes_max + proposal_bytes.max(round_bytes) + script_bytes;
+        prop_assert!(fixed + snapshots + queues + requests <= limit);
+        // Four batches exist at once, and take up to four times their size when decoded.
+        let for_each_group = (16 * recovery_batch_bytes).max(loading_threads as u64 * 2 * MIB);
+        prop_assert!(fixed + snapshot_read_bytes + loading_groups as u64 * for_each_group <= limit);
+        prop_assert!(PROCESS_BYTES + heap_bytes_max + data / FRAGMENTATION_DIVISOR <= limit);
+        prop_assert!(data + retained_bytes < heap_bytes_max && log_cache_bytes < data);
+        prop_assert!(client_bytes <= client_bytes_max && value_bytes_max < client_bytes);
+    }
+
+    #[test]
+    fn parts_never_exceed_the_volume(volume in sizes(VOLUME_BYTES_MIN), segment in LOG_SEGMENT_MIN..=1 << 30) {
+        let plan = DiskPlan::new(Some(volume), segment);
+        let data = plan.data_bytes_max(volume);
+        prop_assert!(data >= 2 * MIB && plan.overhead_bytes + DISK_BYTES_PER_DATA_BYTE * data <= volume);
+        prop_assert!(plan.reserve_bytes < plan.resume_bytes && plan.resume_bytes <= plan.kept_free_bytes);
+        prop_assert!(plan.snapshot_reserve_bytes < plan.kept_free_bytes);
+    }
+
+    #[test]
+    fn fitted_configuration_is_valid_and_stays_the_same(
+        memory in sizes(MEMORY_BYTES_MIN), volume in sizes(1), wanted in sizes(MEMORY_MAX_MIN),
+    ) {
+        let mut config = config(memory, volume, wanted);
+        config.fit_to_host();
+        prop_assert_eq!(problems(&config), [""; 0]);
+        prop_assert_eq!(config.fit_to_host(), []);
+    }
+
+    #[test]
+    fn needed_resources_suffice(data in sizes(MEMORY_MAX_MIN)) {
+        let volume = DiskPlan::volume_needed(data);
+        let config = config(MemoryPlan::memory_needed(data), volume, data);
+        prop_assert!(config.memory_plan().data_bytes_max >= data);
+        prop_assert!(config.disk_plan().data_bytes_max(volume) >= data);
+    }
+}
+
+#[test]
+fn large_machine_lowers_nothing() {
+    let mut config = config(24 << 30, 100 << 30, 4 << 30);
+    assert_eq!(config.fit_to_host(), []);
+    assert_eq!((config.client_bytes(), config.memory_plan().proposal_bytes), (512 * MIB, 256 * MIB));
+}
+
+#[test]
+fn host_that_is_too_small_is_refused_with_the_minimum() {
+    let host =
+        |memory, volume| HostLimits { memory_bytes: Some(memory * MIB), volume_bytes: Some(volume * MIB) };
+    assert!(host(47, 64).check(true).unwrap_err().contains("at least 48MiB"));
+    assert!(host(48, 31).check(false).unwrap_err().contains("at least 32MiB"));
+    assert_eq!((host(48, 32).check(false), host(48, 0).check(true)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn limits_page_shows_the_plan() {
+    let page = include_str!("../../../../docs/reference/limits.md");
+    for limit in [128 * MIB, 256 * MIB, 512 * MIB, 1 << 30, 4 << 30] {
+        let default = MemoryPlan::new(Some(limit), limit / 2);
+        let highest = MemoryPlan::new(Some(limit), u64::MAX);
+        let pair =
+            |part: fn(&MemoryPlan) -> u64| format!("{} / {}", part(&default) / MIB, part(&highest) / MIB);
+        let row = format!(
+            "| {} | {} / {} | {} | {} | {} |",
+            limit / MIB,
+            limit / 2 / MIB,
+            highest.data_bytes_max / MIB,
+            pair(|plan| plan.client_bytes),
+            pair(|plan| plan.value_bytes_max),
+            default.script_bytes / MIB
+        );
+        assert!(page.contains(&row), "{row}");
+    }
+    for volume in [64 * MIB, 256 * MIB, 1 << 30, 16 << 30] {
+        let plan = DiskPlan::new(Some(volume), Config::default().log_segment);
+        let parts = [volume, plan.data_bytes_max(volume), plan.segment_bytes, plan.reserve_bytes];
+        let row = format!("| {} |", parts.map(|bytes| (bytes / MIB).to_string()).join(" | "));
+        assert!(page.contains(&row), "{row}");
+    }
+}
