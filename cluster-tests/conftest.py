@@ -39,7 +39,12 @@ def pytest_addoption(parser):
     add("--gallery", type=path, metavar="DIR", help="console/pictures.py: save every view, theme and width")
     add("--jobs", type=int, default=2, help="docs: pages to run concurrently")
     add("--speedup", type=int, default=10, help="drill: divides the durations in the alert rules")
-    add("--scale", type=float, default=1.0, help="large_values: multiplies sizes and counts, such as 0.1")
+    add(
+        "--scale",
+        type=float,
+        default=1.0,
+        help="large_values, snapshot latency: multiplies sizes and counts, such as 0.1",
+    )
 
 
 def pytest_configure():

@@ -173,11 +173,16 @@ class Cluster:
     def node(self, number):
         return self.nodes[number - 1]
 
-    def join(self):
-        """Starts another node, and waits until it has joined."""
+    def add(self):
+        """Returns another node, which joins when it starts."""
         node = Node(self, len(self.nodes) + 1)
         node.command += ["--seeds", self.seeds]
         self.nodes.append(node)
+        return node
+
+    def join(self):
+        """Starts another node, and waits until it has joined."""
+        node = self.add()
         node.restart()
         return node
 

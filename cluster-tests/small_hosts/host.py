@@ -1,0 +1,86 @@
+"""Memory limits and volumes that the kernel enforces, and the clients that fill them."""
+
+import os
+import random
+from pathlib import Path
+
+from support.prerequisites import require_root
+from support.processes import run, wait_until
+from support.resp import Connection, is_error
+
+MIB = 1 << 20
+PIPELINE_BYTES = 256 << 10
+PIPELINE_COMMANDS_MAX = 1000
+# Random bytes, so that neither values nor snapshots compress.
+NOISE = random.Random(1).randbytes(16 * MIB)
+
+
+class Container:
+    """Starts a node in a memory cgroup without swap."""
+
+    def __init__(self, node, limit_mib):
+        require_root("to create cgroups")
+        self.node = node
+        self.is_v1 = Path("/sys/fs/cgroup/memory").is_dir()
+        parent = Path("/sys/fs/cgroup/memory" if self.is_v1 else "/sys/fs/cgroup")
+        self.directory = parent / f"quorate-{os.getpid()}-{node.name}"
+        self.directory.mkdir()
+        node.cluster.testbed.callback(self.remove)
+        if self.is_v1:
+            files = {"memory.limit_in_bytes": limit_mib * MIB, "memory.swappiness": 0}
+        else:
+            files = {"memory.max": limit_mib * MIB, "memory.swap.max": 0}
+        for name, value in files.items():
+            (self.directory / name).write_text(str(value))
+        node.command = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', self.directory / "cgroup.procs", *node.command]
+
+    def kills(self):
+        events = (self.directory / ("memory.oom_control" if self.is_v1 else "memory.events")).read_text()
+        return int(dict(line.split() for line in events.splitlines())["oom_kill"])
+
+    def remove(self):
+        self.node.kill()
+        wait_until("the cgroup is removed", lambda: self.directory.rmdir() is None)
+
+
+def mount_volume(node, size_mib):
+    """Gives a node a file system of this size."""
+    require_root("to mount file systems")
+    node.data.mkdir()
+    run("mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", node.data)
+    node.cluster.testbed.callback(run, "umount", node.data)
+    node.cluster.testbed.callback(node.kill)
+
+
+def value_of(number, size):
+    start = number * 7919 % (len(NOISE) - size)
+    return NOISE[start : start + size]
+
+
+def write(port, numbers, size, keys=None):
+    """Sets `key:N` for each number, modulo `keys`. Stops after the first pipeline with errors, and returns those."""
+    depth = max(1, min(PIPELINE_BYTES // size, PIPELINE_COMMANDS_MAX))
+    with Connection(port) as connection:
+        for first in range(0, len(numbers), depth):
+            batch = numbers[first : first + depth]
+            replies = connection.pipeline_exact(
+                [("SET", f"key:{n % keys if keys else n}", value_of(n, size)) for n in batch]
+            )
+            if errors := [reply for reply in replies if is_error(reply)]:
+                return errors
+    return []
+
+
+def data_groups(node):
+    return sorted({slots["group"] for slots in node.api("GET", "/v1/cluster")["slots"]})
+
+
+def await_identical(nodes):
+    for group in data_groups(nodes[0]):
+
+        def states(group=group):
+            views = [node.api("GET", f"/v1/cluster/groups/{group}?local=true&digest=true") for node in nodes]
+            return {(view["applied"], view["digest"]) for view in views}
+
+        wait_until(f"the replicas of group {group} are identical", lambda: len(states()) == 1, interval=0.5)
+        assert all(digest for _, digest in states())

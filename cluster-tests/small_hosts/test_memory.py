@@ -1,0 +1,152 @@
+"""No node is killed in a small container, although its `memory-max` is as high as the node allows."""
+
+import shutil
+
+import pytest
+
+from small_hosts.host import MIB, Container, await_identical, data_groups, value_of, write
+from support.cluster import Cluster, Redis
+from support.processes import wait_until
+from support.resp import Connection, call
+
+# Files in memory would count towards the limit, and could not be evicted.
+pytestmark = pytest.mark.on_disk
+
+LIMITS_MIB = [128, 256, 512]
+# What a key takes in addition to its value, at least.
+KEY_BYTES = 24
+
+
+def mapped_bytes(node):
+    """The pages of the program, which the kernel can evict."""
+    return node.statistic("status", "RssFile") * 1024
+
+
+class Containers:
+    """A cluster with one container for each limit."""
+
+    def __init__(self, testbed, limits_mib):
+        flags = ["--maxmemory-policy", "allkeys-lru", "--memory-max", f"{max(limits_mib) * 25 // 32}MiB"]
+        self.flags = flags
+        self.cluster = Cluster(testbed, size=len(limits_mib), groups=len(limits_mib), flags=flags, rebalance=True, timeout_s=180)
+        self.nodes = list(self.cluster.nodes)
+        self.containers = [Container(node, limit) for node, limit in zip(self.nodes, limits_mib)]
+        self.peaks = {}
+
+    def memory_max(self):
+        return min(int(call(node.resp, "CONFIG", "GET", "maxmemory")[1]) for node in self.nodes)
+
+    def end_phase(self, name):
+        assert [container.kills() for container in self.containers] == [0] * len(self.containers), name
+        assert all(node.is_running() for node in self.nodes), name
+        self.peaks[name] = max(node.peak_rss() - mapped_bytes(node) for node in self.nodes) // MIB
+        for node in self.nodes:
+            node.reset_peak_rss()
+
+    def replace_last_node(self, limit_mib):
+        lost = self.nodes.pop()
+        lost.kill()
+        new = self.cluster.add()
+        new.command += self.flags
+        self.containers.append(Container(new, limit_mib))
+        new.restart()
+        self.nodes.append(new)
+        self.nodes[0].cli("node", "remove", lost.id, "--yes")
+        for group in data_groups(new):
+            wait_until("the new node votes", lambda group=group: new.id in new.replica(group)["voters"], 120)
+
+    def report(self):
+        print(f"\nmemory-max {self.memory_max() // MIB} MiB; peaks of anonymous memory in MiB: {self.peaks}")
+
+
+def fill_and_recover(testbed, limits_mib, size):
+    hosts = Containers(testbed, limits_mib)
+    hosts.cluster.start()
+    first = hosts.nodes[0]
+    count = 2 * hosts.memory_max() // (size + KEY_BYTES)
+    assert write(first.resp, range(count), size) == []
+    assert call(first.resp, "DBSIZE") < count * 2 // 3
+    hosts.end_phase("fill")
+
+    for node in hosts.nodes:
+        assert call(node.resp, "BGSAVE") == "Background saving started"
+    assert write(first.resp, range(count, count * 9 // 8), size) == []
+    for node in hosts.nodes:
+        for group in data_groups(node):
+            node.await_success("POST", f"/v1/cluster/groups/{group}/snapshot")
+    # The restart has a snapshot to load, and a log to replay.
+    last = count * 5 // 4
+    assert write(first.resp, range(count * 9 // 8, last + 1), size) == []
+    hosts.end_phase("snapshot")
+
+    for node in hosts.nodes:
+        node.kill()
+        node.reset_peak_rss()
+    hosts.cluster.start()
+    with Connection(first.resp) as connection:
+        assert connection.call("GET", f"key:{last}") == value_of(last, size)
+    hosts.end_phase("restart")
+
+    if len(hosts.nodes) > 1:
+        hosts.replace_last_node(limits_mib[-1])
+        await_identical(hosts.nodes)
+        hosts.end_phase("replace")
+    hosts.report()
+
+
+@pytest.mark.parametrize("size", [100, 1000, MIB])
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("limit_mib", LIMITS_MIB)
+def test_fill_and_recover(testbed, limit_mib, nodes, size):
+    fill_and_recover(testbed, [limit_mib] * nodes, size)
+
+
+def test_unequal_limits(testbed):
+    fill_and_recover(testbed, [512, 256, 128], 1000)
+
+
+@pytest.mark.parametrize("size", [1000, MIB])
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("limit_mib", LIMITS_MIB)
+def test_import_of_a_full_dump(testbed, limit_mib, nodes, size):
+    redis = Redis(testbed, "--maxmemory", limit_mib * MIB * 25 // 32, "--maxmemory-policy", "allkeys-lru").start()
+    assert write(redis.resp, range(limit_mib * MIB // size), size) == []
+    call(redis.resp, "SAVE")
+    redis.kill()
+    hosts = Containers(testbed, [limit_mib] * nodes)
+    first = hosts.nodes[0]
+    if nodes == 1:
+        first.data.mkdir()
+        shutil.move(redis.dump, first.data)
+        # Only a node without peers imports the dump in its directory.
+        seeds = first.command.index("--seeds")
+        del first.command[seeds : seeds + 4]
+        hosts.cluster.start()
+    else:
+        hosts.cluster.start()
+        first.cli("import", redis.dump)
+    assert call(first.resp, "DBSIZE") * size > hosts.memory_max() // 2
+    hosts.end_phase("import")
+    hosts.report()
+
+
+def test_lowered_limit_is_logged_and_keys_are_kept(testbed):
+    cluster = Cluster(testbed, size=1, groups=1, flags=["--maxmemory-policy", "noeviction", "--memory-max", "200MiB"])
+    node = cluster.node(1)
+    container = Container(node, 128)
+    cluster.start()
+    assert "lowered --memory-max from 200MiB to 73MiB" in node.output() and "memory plan" in node.output()
+    assert write(node.resp, range(200_000), 1000)[0].startswith("-OOM")
+    keys = call(node.resp, "DBSIZE")
+    with Connection(node.resp) as connection:
+        assert "exceeds" in connection.refusal("SET", "large", bytes(20 * MIB))
+    node.kill()
+    node.restart()
+    assert (call(node.resp, "DBSIZE"), container.kills()) == (keys, 0)
+
+
+def test_container_that_is_too_small_is_refused(testbed):
+    node = Cluster(testbed, size=1, groups=1).node(1)
+    Container(node, 40)
+    assert node.start().wait() != 0
+    assert "needs at least 48MiB" in node.output()
