@@ -8,7 +8,7 @@
 //! 4. A lightly loaded node gets a replica of a group on a heavily loaded node.
 //!
 //! Rules 3 and 4 only add a replica; rule 2 then removes the least needed one. Each such pair spreads a group
-//! over more zones or evens out the nodes, so the process terminates.
+//! more evenly over the zones or evens out the nodes, so the process terminates.
 //!
 //! In a manually placed group, rules 1 and 2 only replace lost voters, and rules 3 and 4 do not apply.
 //!
@@ -232,8 +232,17 @@ impl Placement {
         self.weights(|load| load.bytes, LARGE_BYTES)
     }
 
-    fn zones(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
-        nodes.filter_map(|node| Some(&self.nodes.get(&node)?.zone)).collect::<BTreeSet<_>>().len()
+    /// Returns how many pairs of these nodes share a zone. Unlike the number of zones, it prefers 2, 2 and 1 replicas
+    /// to 3, 1 and 1, which a single zone failure stops.
+    fn zone_sharing(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
+        let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut pairs = 0;
+        for node in nodes.filter_map(|node| self.nodes.get(&node)) {
+            let earlier = seen.entry(&node.zone).or_default();
+            pairs += *earlier;
+            *earlier += 1;
+        }
+        pairs
     }
 
     pub(crate) fn voters_target(&self, group: &PlacedGroup) -> usize {
@@ -259,17 +268,17 @@ impl Placement {
         Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
     }
 
-    /// Returns the node that should get a replica: one in a zone where the `working` replicas are not, if there is
-    /// any, and of these the one that holds least.
+    /// Returns the node that should get a replica: one in a zone with the fewest `working` replicas,
+    /// and of these the one that holds least.
     fn best_new(&self, voters: &BTreeSet<NodeId>, working: &BTreeSet<NodeId>) -> Option<NodeId> {
         let free = self
             .nodes
             .keys()
             .copied()
             .filter(|&node| self.may_receive_replica(node) && !voters.contains(&node));
-        let zones = |node| self.zones(working.iter().copied().chain([node]));
+        let sharing = |node| self.zone_sharing(working.iter().copied().chain([node]));
         let loads = self.node_loads(&self.sizes());
-        free.min_by_key(|&node| (Reverse(zones(node)), loads[&node]))
+        free.min_by_key(|&node| (sharing(node), loads[&node]))
     }
 
     fn shrink(&self, group: &PlacedGroup) -> Option<Advice> {
@@ -285,10 +294,10 @@ impl Placement {
         if group.manual_voters.is_some() || !voters().all(|node| self.is_stable(node)) {
             return None;
         }
-        let zones_without = |gone| self.zones(voters().filter(move |&node| node != gone));
+        let spread_without = |gone| Reverse(self.zone_sharing(voters().filter(move |&node| node != gone)));
         let loads = self.node_loads(&self.sizes());
         let needed_least =
-            voters().max_by_key(|&node| (zones_without(node), loads[&node], group.leader != Some(node)))?;
+            voters().max_by_key(|&node| (spread_without(node), loads[&node], group.leader != Some(node)))?;
         let reason = format!(
             "the replication factor is {}, so the group can release a replica",
             self.replication_factor
@@ -306,13 +315,15 @@ impl Placement {
     }
 
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
-        let zones = self.zones(group.voters.iter().copied());
-        let stable = self.nodes.keys().copied().filter(|&node| self.is_stable(node));
-        if !self.may_move_replica(group) || zones == group.voters.len() || zones == self.zones(stable) {
+        let voters = || group.voters.iter().copied();
+        let sharing = self.zone_sharing(voters());
+        if !self.may_move_replica(group) || sharing == 0 {
             return None;
         }
-        let reason = "replicas of the group share a zone".to_owned();
-        Some((MoveKind::AddReplica, self.best_new(&group.voters, &group.voters)?, reason))
+        let new = self.best_new(&group.voters, &group.voters)?;
+        let after = |gone| self.zone_sharing(voters().filter(move |&node| node != gone).chain([new]));
+        let is_better = voters().any(|gone| after(gone) < sharing);
+        is_better.then(|| (MoveKind::AddReplica, new, "replicas of the group share a zone".to_owned()))
     }
 
     fn even_out(&self) -> Option<Move> {
@@ -330,7 +341,7 @@ impl Placement {
             let better = moves.filter(|(group, of, from)| {
                 let after = of.voters.iter().copied().filter(|voter| voter != from).chain([node]);
                 is_more_even(loads[from], loads[&node], weights[group])
-                    && self.zones(after) >= self.zones(of.voters.iter().copied())
+                    && self.zone_sharing(after) <= self.zone_sharing(of.voters.iter().copied())
             });
             let evenness =
                 |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);

@@ -4,6 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 
+fn zones_of(cluster: &Placement, nodes: impl Iterator<Item = NodeId>) -> usize {
+    nodes.map(|node| &cluster.nodes[&node].zone).collect::<BTreeSet<_>>().len()
+}
+
 /// Returns a cluster whose nodes are in these zones, and whose groups have these voters. The first one leads.
 fn placement(zones: &[&str], groups: &[&[NodeId]]) -> Placement {
     let node = |zone: &&str| PlacedNode { zone: (*zone).to_owned(), trust: NodeTrust::Stable };
@@ -118,9 +122,20 @@ fn replicas_spread_over_zones_and_nodes() {
     let mut cluster = placement(&["a", "a", "b", "b", "c", "c"], &groups);
     settle(&mut cluster);
     for group in cluster.groups.values() {
-        assert_eq!(cluster.zones(group.voters.iter().copied()), 3, "{group:?}");
+        assert_eq!(zones_of(&cluster, group.voters.iter().copied()), 3, "{group:?}");
     }
     assert!((1..=6).all(|node| replicas(&cluster, node) == 3), "{cluster:?}");
+}
+
+#[test]
+fn five_replicas_in_three_zones_survive_the_loss_of_each() {
+    let groups: Vec<&[NodeId]> = vec![&[1, 3, 5, 6, 7]; 7];
+    let zones = ["a", "a", "b", "b", "c", "c", "c"];
+    let mut cluster = Placement { replication_factor: 5, ..placement(&zones, &groups) };
+    settle(&mut cluster);
+    for group in cluster.groups.values() {
+        assert_eq!(cluster.zone_sharing(group.voters.iter().copied()), 2, "{group:?}");
+    }
 }
 
 #[test]
@@ -217,10 +232,10 @@ proptest! {
         }
         settle(&mut cluster);
         let working: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&node| cluster.is_stable(node)).collect();
-        let all_zones = cluster.zones(working.iter().copied()).min(3);
+        let all_zones = zones_of(&cluster, working.iter().copied()).min(3);
         for group in cluster.groups.values() {
             prop_assert!(group.voters.len() == 3 && group.voters.iter().all(|&node| cluster.is_stable(node)));
-            prop_assert_eq!(cluster.zones(group.voters.iter().copied()), all_zones);
+            prop_assert_eq!(zones_of(&cluster, group.voters.iter().copied()), all_zones);
         }
         if all_zones == 1 && are_empty {
             let counts = || working.iter().map(|&node| replicas(&cluster, node));
