@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_auth::{Caller, Denied};
 use quorate_base::key::Key;
-use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
+use quorate_base::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 use quorate_cluster::ClusterNode;
@@ -53,6 +53,13 @@ pub(super) use self::memory::out_of_memory;
 pub(super) use self::server_commands::Origin;
 
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
+
+fn too_large_for_node(bytes_max: usize) -> Value {
+    Value::err(format_args!(
+        "the command reads more than the {bytes_max} bytes that this node's memory allows; read less at once, or give the \
+         node more memory"
+    ))
+}
 
 /// The client on whose behalf commands are executed.
 #[derive(Debug, Clone)]
@@ -555,14 +562,38 @@ impl Overlay {
     fn read_parts(&mut self, reads: &[(Key, ValuePart)]) -> Result<Few<ReadResult>, Value> {
         self.ensure_loaded(reads.iter().map(|(key, _)| key))?;
         let (time_ms, mut budget) = (self.scratch.time_ms(), ReplyBudget::default());
+        let bytes_max = self.node.storage().replicas.deps().plan.client_bytes_max as usize;
         let mut found = Few::new();
         for (key, part) in reads {
             self.check_time().map_err(Value::err)?;
+            if bytes_max < REPLY_BYTES_MAX && self.reply_exceeds(key, part, bytes_max) {
+                return Err(too_large_for_node(bytes_max));
+            }
             let entry = self.read_part(key, part)?;
             budget.charge(entry.as_ref().map_or(0, Entry::uncompressed_bytes)).map_err(Value::err)?;
+            if budget.used_bytes() > bytes_max {
+                return Err(too_large_for_node(bytes_max));
+            }
             found.push(ReadResult { entry, time_ms });
         }
         Ok(found)
+    }
+
+    /// Tries a command on a collection of more than `bytes_max`, without building a larger reply than that.
+    fn reply_exceeds(&self, key: &Key, part: &ValuePart, bytes_max: usize) -> bool {
+        let ValuePart::Call(call) = part else { return false };
+        if self.scratch.entry(key, &ValuePart::Metadata).is_none_or(|entry| entry.len <= bytes_max as u64) {
+            return false;
+        }
+        let Some(Entry { content: Content::Collection(collection), .. }) =
+            self.scratch.entry(key, &ValuePart::Full)
+        else {
+            return false;
+        };
+        matches!(
+            call.execute_read(Some(&collection), &mut ReplyBudget::new(bytes_max)),
+            Err(Rejection::OverBudget)
+        )
     }
 
     fn step(
