@@ -63,6 +63,23 @@ def test_deleting_keys_restores_service(testbed, sizes_mib, remedy):
     assert write(node.resp, range(sizes_mib[0] * 2200), 1000, keys=1000) == []
 
 
+def test_copies_that_do_not_fit_are_refused(testbed):
+    with Connection(start(testbed, [64]).node(1).resp) as connection:
+        connection.call("SET", "source", value_of(0, 500_000))
+        replies = connection.pipeline_exact([("COPY", "source", f"copy:{n}") for n in range(300)])
+        assert "disk" in replies[-1] and connection.call("DBSIZE") < 40
+
+
+def test_flush_restores_service_after_the_volume_has_shrunk(testbed):
+    node = start(testbed, [256]).node(1)
+    assert write(node.resp, range(4000), 10_000) == []
+    call(node.resp, "SAVE")
+    (node.data / "ballast").write_bytes(bytes(shutil.disk_usage(node.data).free - 30 * MIB))
+    wait_until("writes are refused", lambda: write(node.resp, range(1), 1))
+    call(node.resp, "FLUSHALL")
+    wait_until("writes resume", lambda: call(node.resp, "SET", "key", "value"))
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_restart_on_a_volume_that_something_else_has_filled(testbed, nodes):
     cluster = start(testbed, [128] * nodes)

@@ -201,6 +201,12 @@ pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub const VOLUME_SAMPLES: usize = 3;
 /// How often a write that waits for the writes in flight checks the disk again.
 pub const DISK_ADMISSION_POLL: Duration = Duration::from_millis(1);
+/// While less than this many bytes of data still fit on the volume, the values that a write copies are counted.
+pub const DISK_COPIES_COUNTED_BELOW_BYTES: usize = 1 << 30;
+/// How long a connection waits for free memory before it reads more of a large request anyway.
+pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How often it checks the memory meanwhile.
+pub const HEAP_WAIT_POLL: Duration = Duration::from_millis(2);
 /// The longest id of a cluster in a mirrored state, in bytes. Real ones have 32.
 pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
 /// How often a node queries the others for full disks, which is also the timeout of that query.

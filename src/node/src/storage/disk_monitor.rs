@@ -248,7 +248,12 @@ impl Storage {
         let free = free_bytes.unwrap_or(u64::MAX);
         let volume = free_bytes.map_or(u64::MAX, |free| disk.volume_bytes(free));
 
-        let kept_free_bytes = disk.plan.kept_free_bytes + data.next_snapshot_bytes();
+        let mut kept_free_bytes = disk.plan.kept_free_bytes + data.next_snapshot_bytes();
+        let is_overfull = volume < data.snapshots + kept_free_bytes;
+        if is_overfull {
+            // No snapshot fits until keys are deleted, and the deletes need the log.
+            kept_free_bytes = disk.plan.kept_free_bytes.max(volume.saturating_sub(data.snapshots) / 2);
+        }
         let log_headroom_bytes = free.saturating_sub(kept_free_bytes + disk.plan.segment_bytes);
         // The log grows to the size of the snapshots before it is purged again.
         let spare_bytes = data.snapshots.min(log_headroom_bytes / 2);
@@ -266,7 +271,7 @@ impl Storage {
         let found = store_full.or_else(|| shortage(&disk.plan, free, volume, &data, state.shortage));
         let (mut shortage, full) = found.unzip();
         // A delete would wait in vain if the log cannot grow, and the snapshot that frees it does not fit.
-        if shortage.is_some() && deps.log.is_at_space_limit() && volume < data.snapshots + kept_free_bytes {
+        if shortage.is_some() && deps.log.is_at_space_limit() && is_overfull {
             shortage = Some(Shortage::NoSpace);
         }
         match (&state.full, &full) {

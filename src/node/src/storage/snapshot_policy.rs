@@ -37,8 +37,8 @@ pub struct Policy {
 pub(crate) struct GroupStats {
     /// The bytes by which the log may still grow without taking the disk space of the next snapshot.
     pub(crate) headroom_bytes: u64,
-    /// Whether the log cannot grow until it is purged, and the group's snapshot fits on the disk.
-    pub(crate) frees_log: bool,
+    /// Whether writes need the disk space that the group's snapshot would free, and that snapshot fits.
+    pub(crate) frees_disk: bool,
     /// The approximate bytes of log written since the group's last snapshot.
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
@@ -97,7 +97,7 @@ impl Policy {
             return None;
         }
         // Writes are waiting, and the earlier attempts may have failed only because the data did not fit then.
-        if stats.frees_log && (stats.failures == 0 || stats.waited >= SNAPSHOT_CHECK_INTERVAL) {
+        if stats.frees_disk && (stats.failures == 0 || stats.waited >= SNAPSHOT_CHECK_INTERVAL) {
             return Some(stats.new_bytes as f64);
         }
         if paused {
@@ -184,7 +184,7 @@ mod tests {
     fn log_at_its_limit_makes_any_new_entry_worth_a_snapshot() {
         let at_limit = |new_bytes, failures, waited| {
             POLICY
-                .urgency(&GroupStats { frees_log: true, failures, ..stats(new_bytes, 1 << 20, waited) })
+                .urgency(&GroupStats { frees_disk: true, failures, ..stats(new_bytes, 1 << 20, waited) })
                 .is_some()
         };
         assert!(at_limit(1, 0, 0) && !at_limit(0, 0, 0));

@@ -37,6 +37,7 @@ use quorate_snapshots::disk_bytes_for;
 use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::disk_monitor::Shortage;
 use super::snapshot_policy::{GroupStats, Policy};
 use crate::Storage;
 use crate::limits::{
@@ -225,7 +226,7 @@ impl Storage {
         let [_, new_bytes] = group.snapshots().log_bytes_and_new();
         GroupStats {
             headroom_bytes: self.disk.state().log_headroom_bytes,
-            frees_log: self.frees_log(map_bytes),
+            frees_disk: self.frees_disk(group.id(), map_bytes),
             new_bytes,
             changes: group.snapshots().changes_since_snapshot(),
             keys: group.snapshots().key_count(),
@@ -239,10 +240,14 @@ impl Storage {
         }
     }
 
-    /// Returns whether the log is at its limit, and the snapshot of a map of this size fits.
-    fn frees_log(&self, map_bytes: u64) -> bool {
+    /// Returns whether writes need the space that a group's snapshot would free, and whether that snapshot fits. It frees
+    /// the log, and the previous snapshot with the keys that have been deleted since.
+    fn frees_disk(&self, group: GroupId, map_bytes: u64) -> bool {
+        let disk = self.disk.state();
+        let stored_bytes = self.snapshots.bytes.lock().get(&group).copied().unwrap_or(0);
+        let has_shrunk = disk.shortage == Some(Shortage::TooMuchData) && stored_bytes > map_bytes;
         let needed = disk_bytes_for(map_bytes) + self.disk.plan.snapshot_reserve_bytes;
-        self.replicas.deps().log.is_at_space_limit() && self.disk.state().free_bytes >= Some(needed)
+        (has_shrunk || self.replicas.deps().log.is_at_space_limit()) && disk.free_bytes >= Some(needed)
     }
 
     /// Takes a snapshot of a replica. The error says why there is none.

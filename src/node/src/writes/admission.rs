@@ -24,7 +24,8 @@ use quorate_state::map::{Lookup, ValuePart};
 use quorate_util::clock;
 
 use crate::limits::{
-    MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
+    DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,
+    MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
 };
 use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
@@ -90,10 +91,29 @@ impl Admission {
         }
         let adds_data = || adds_data(replica, batch);
         let checked = self.router.storage.disk.check(self.router.id, group, adds_data);
+        let checked = checked.and_then(|()| self.check_copies_fit_disk(replica, batch));
         let checked = checked.and_then(|()| self.check_voter_disks(replica, adds_data));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
         // Transactions must release their locks, and senders learn their outcomes, even when memory or disk is full.
         checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
+    }
+
+    /// Rejects short commands that would copy more than fits on the volume. They share memory, but not a snapshot's space.
+    fn check_copies_fit_disk(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
+        let disk = &self.router.storage.disk;
+        if disk.admits(DISK_COPIES_COUNTED_BELOW_BYTES) {
+            return Ok(());
+        }
+        let Some(bytes) = copied_bytes(replica, batch, 0) else { return Ok(()) };
+        self.router.storage.poll_disk();
+        if disk.admits(bytes as usize) {
+            return Ok(());
+        }
+        let detail = format!(
+            "copies of {bytes} bytes do not fit on the disk of node {}; delete keys, or enlarge the disk",
+            self.router.id
+        );
+        Err(Declined::Error(Error::not_applied(ErrorKind::DiskFull, detail).group(replica.id())))
     }
 
     /// Returns the memory of the group's node that has the least left. Every replica stores what the leader accepts.
@@ -133,7 +153,7 @@ impl Admission {
         let NodeMemory { node, used, limit } = self.fullest_node(replica.id());
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
-        let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
+        let copied = || may_overflow.then(|| copied_bytes(replica, batch, chunk_bytes() as u64)).flatten();
         if let Some(bytes) = Stage::declared_bytes(&batch.commands).or_else(copied) {
             let available = if replica.quotas().can_evict() { limit } else { limit.saturating_sub(used) };
             if bytes > available && replica.quotas().are_known() {
@@ -287,8 +307,8 @@ pub(crate) fn check_namespace_quotas(replica: &Group, batch: &Batch) -> Result<(
     Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
 }
 
-/// Returns the size of the large values that the batch copies to other keys, if it has any.
-fn copied_bytes(replica: &Group, batch: &Batch) -> Option<u64> {
+/// Returns the size of the values longer than `above_bytes` that the batch copies to other keys, if it has any.
+fn copied_bytes(replica: &Group, batch: &Batch, above_bytes: u64) -> Option<u64> {
     if !CopyKey::may_be_in(&batch.commands) {
         return None;
     }
@@ -297,7 +317,7 @@ fn copied_bytes(replica: &Group, batch: &Batch) -> Option<u64> {
     for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
         if let Command::Copy(copy) = command
             && let Lookup::Hit(source) = replica.map().read().get_part(&copy.from, &ValuePart::Metadata)
-            && source.len > chunk_bytes() as u64
+            && source.len > above_bytes
         {
             *bytes.get_or_insert(0) += source.len;
         }
