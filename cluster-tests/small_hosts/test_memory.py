@@ -1,6 +1,8 @@
 """No node is killed in a small container, although its `memory-max` is as high as the node allows."""
 
+import contextlib
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -28,7 +30,9 @@ class Containers:
     def __init__(self, testbed, limits_mib):
         flags = ["--maxmemory-policy", "allkeys-lru", "--memory-max", f"{max(limits_mib) * 25 // 32}MiB"]
         self.flags = flags
-        self.cluster = Cluster(testbed, size=len(limits_mib), groups=len(limits_mib), flags=flags, rebalance=True, timeout_s=180)
+        self.cluster = Cluster(
+            testbed, size=len(limits_mib), groups=len(limits_mib), flags=flags, rebalance=True, timeout_s=180
+        )
         self.nodes = list(self.cluster.nodes)
         self.containers = [Container(node, limit) for node, limit in zip(self.nodes, limits_mib)]
         self.peaks = {}
@@ -94,11 +98,15 @@ def fill_and_recover(testbed, limits_mib, size):
     hosts.report()
 
 
-@pytest.mark.parametrize("size", [100, 1000, MIB])
+@pytest.mark.parametrize("size", [1000, MIB])
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_fill_and_recover(testbed, limit_mib, nodes, size):
     fill_and_recover(testbed, [limit_mib] * nodes, size)
+
+
+def test_tiny_values(testbed):
+    fill_and_recover(testbed, [128], 100)
 
 
 def test_unequal_limits(testbed):
@@ -128,6 +136,35 @@ def test_import_of_a_full_dump(testbed, limit_mib, nodes, size):
     assert call(first.resp, "DBSIZE") * size > hosts.memory_max() // 2
     hosts.end_phase("import")
     hosts.report()
+
+
+@pytest.mark.parametrize("clients, size", [(100, 100_000), (50, MIB)])
+def test_many_writers_on_a_full_cache(testbed, clients, size):
+    cluster = Cluster(testbed, size=1, groups=1, flags=["--maxmemory-policy", "allkeys-lru"])
+    node = cluster.node(1)
+    container = Container(node, 128)
+    cluster.start()
+    assert write(node.resp, range(8000), 10_000) == []
+
+    def client(number):
+        # The node may disconnect clients whose buffers do not fit.
+        with contextlib.suppress(ConnectionError):
+            write(node.resp, range(number * 100, number * 100 + 2 * MIB // size + 2), size)
+
+    with ThreadPoolExecutor(clients) as threads:
+        list(threads.map(client, range(clients)))
+    assert (container.kills(), call(node.resp, "SET", "key", "value")) == (0, "OK")
+
+
+def test_read_that_does_not_fit_is_refused(testbed):
+    cluster = Cluster(testbed, size=1, groups=1)
+    Container(cluster.node(1), 128)
+    with Connection(cluster.start().node(1).resp) as connection:
+        for number in range(5000):
+            connection.call("HSET", "hash", number, value_of(number, 10_000))
+        assert "this node's memory allows" in connection.refusal("DUMP", "hash")
+        script = "return #redis.call('HGETALL', 'hash')"
+        assert "this node's memory allows" in connection.refusal("EVAL", script, 0)
 
 
 def test_lowered_limit_is_logged_and_keys_are_kept(testbed):

@@ -161,7 +161,7 @@ impl Database for Sled {
     fn flush(&mut self) -> io::Result<()> {
         if let Some(key) = self.last_large_key.take() {
             for number in 1..LEAF_FANOUT as u8 {
-                self.with(|db| db.insert(filler_key(&key, number), &[]).map(drop))?;
+                self.with(|db| db.insert(filler_key(&key, number), []).map(drop))?;
             }
         }
         self.with(|db| db.flush().map(drop))

@@ -235,7 +235,11 @@ async fn handle_request(
     let _admitted = if length >= HTTP_QUEUED_BODY_BYTES_MIN {
         let bytes_max = routes.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
         // Boxing keeps the timer out of the future of every request.
-        Some(Box::pin(routes.bodies.admit(length, bytes_max)).await)
+        let admitted = Box::pin(routes.bodies.admit(length, bytes_max)).await;
+        if let Some(node) = routes.starting.node() {
+            Box::pin(node.storage().await_heap()).await;
+        }
+        Some(admitted)
     } else {
         None
     };

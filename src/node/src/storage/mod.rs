@@ -35,6 +35,7 @@ pub use saves::{SaveError, SaveStatus};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
+use crate::limits::{HEAP_WAIT_MAX, HEAP_WAIT_POLL};
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
@@ -265,6 +266,18 @@ impl Storage {
     /// Returns whether this node has a replica of a group.
     pub fn has_replica(&self, group: GroupId) -> bool {
         self.replicas.get(group).is_some()
+    }
+
+    /// Waits while the heap leaves no room for the copies of further large requests. Call this before reading more of
+    /// one. The client buffers alone do not show that, because the writes of a disconnected client stay queued.
+    pub async fn await_heap(&self) {
+        let plan = &self.replicas.deps().plan;
+        let deadline = tokio::time::Instant::now() + HEAP_WAIT_MAX;
+        while quorate_alloc::allocated_bytes() > plan.heap_bytes_max - plan.client_bytes_max
+            && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(HEAP_WAIT_POLL).await;
+        }
     }
 
     /// Returns whether this node's disk is too full for client writes.

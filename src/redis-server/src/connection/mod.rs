@@ -191,6 +191,12 @@ impl Connection {
             }
             self.charge_arguments(0, 0);
             self.release_buffers();
+            if (self.parser.is_within_command() || !self.input.is_empty())
+                && let Some(node) = self.shared.node()
+            {
+                // Boxing keeps the timer out of the future of every connection.
+                Box::pin(node.storage().await_heap()).await;
+            }
             if let Err(reason) = self.wait(signals.as_mut()).await {
                 return reason;
             }
