@@ -24,7 +24,7 @@ pub(crate) struct StalledQueue {
     bytes: usize,
     /// Whether an operation other than an append waits.
     is_urgent: bool,
-    /// The queue capacity that the operations have not given back yet.
+    /// The queue capacity that the operations have not released yet.
     charged: usize,
 }
 

@@ -10,8 +10,8 @@
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output};
 use quorate_cli_base::text_format::format_bytes;
+use quorate_common::config::resource_plan::{DiskPlan, MemoryPlan};
 use quorate_common::config::units;
-use quorate_common::resource_plan::{DiskPlan, MemoryPlan};
 use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.

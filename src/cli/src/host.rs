@@ -2,8 +2,8 @@
 
 use quorate_common::config::Config;
 use quorate_common::config::load::{Origin, RawSetting};
+use quorate_common::config::resource_plan::{DiskPlan, HostLimits, Lowered, MemoryPlan};
 use quorate_common::config::units::{format_bytes, format_size};
-use quorate_common::resource_plan::{DiskPlan, HostLimits, Lowered, MemoryPlan};
 use tracing::info;
 
 use crate::cgroup;

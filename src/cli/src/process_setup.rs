@@ -5,7 +5,7 @@ use std::thread::available_parallelism;
 
 use quorate_cli_base::error::Failure;
 use quorate_common::config::Config;
-use quorate_common::resource_plan::MemoryPlan;
+use quorate_common::config::resource_plan::MemoryPlan;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };

@@ -15,8 +15,8 @@ use std::task::Poll;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use crate::config::resource_plan::MemoryPlan;
 use crate::limits::{CLIENT_EVICTION_POLL, CLIENT_EVICTION_SLACK_DIVISOR, CLIENT_MEMORY_UNIT_BYTES};
-use crate::resource_plan::MemoryPlan;
 
 tokio::task_local! {
     /// The memory account of the client connection that the current task serves.

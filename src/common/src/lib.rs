@@ -37,7 +37,6 @@ pub mod metrics;
 pub mod namespace;
 pub mod per_thread;
 pub mod rate_limit;
-pub mod resource_plan;
 pub mod task_supervision;
 pub mod trace;
 

@@ -51,7 +51,7 @@ pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;
 /// Default number of keys in a report of hot or big keys.
 pub const REPORTED_KEYS_DEFAULT: usize = 20;
 
-/// The length from which a request body waits for room in the client buffers before it is read, in bytes.
+/// The length from which a request body waits for capacity in the client buffers before it is read, in bytes.
 pub(crate) const HTTP_QUEUED_BODY_BYTES_MIN: usize = 64 << 10;
 /// Such bodies may take the limit of the client buffers divided by this number.
 pub(crate) const HTTP_QUEUED_BODIES_DIVISOR: usize = 2;

@@ -66,12 +66,13 @@ pub use meta_group::namespaces::{KnownNames, Namespaces};
 pub use meta_group::scripts::Scripts;
 use meta_group::store::MetadataStore;
 pub use meta_group::users::{TokenRequest, UserSettings, Users};
+pub use metadata::STAMPS as MIRROR_STAMPS;
 pub use metadata::backup_schedule::BackupSchedule;
 pub use metrics::process::{cpu_seconds, system_memory_bytes};
 pub use mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use mirror::{
-    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, STAMPS as MIRROR_STAMPS,
-    StateRank, decode_states, encode_states,
+    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
+    encode_states,
 };
 use parking_lot::Mutex;
 use quorate_auth::Authenticator;

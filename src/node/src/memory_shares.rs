@@ -11,13 +11,12 @@ use std::sync::Arc;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::resource_plan::log_cache_bytes;
 use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
-use quorate_common::resource_plan::log_cache_bytes;
 use quorate_group::{Group, GroupNamespaceQuota, GroupQuotas};
 
 use crate::limits::SHARE_TOLERANCE_DIVISOR;
-use crate::metadata::ClusterMetadata;
-use crate::mirror::STAMPS;
+use crate::metadata::{ClusterMetadata, STAMPS};
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;

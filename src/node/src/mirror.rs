@@ -33,10 +33,9 @@ use crate::errors::invalid_value;
 use crate::limits::{
     MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
 };
+use crate::metadata::STAMPS;
 use crate::{Node, Read, ReadOk};
 
-/// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
-pub const STAMPS: &str = ".mirror";
 /// The namespace in which mirrors store their cursors.
 pub const CURSORS: &str = "mirrors";
 

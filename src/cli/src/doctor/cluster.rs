@@ -8,8 +8,8 @@ use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
 use quorate_cli_base::text_format::format_bytes;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView, PlacementMode};
+use quorate_common::config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_common::health::{GroupHealth, HealthState, named};
-use quorate_common::resource_plan::VOLUME_BYTES_MIN;
 
 use super::Finding;
 use crate::capacity::node_memory;

@@ -4,7 +4,7 @@
 //! A script that exceeds its time, memory or stack limit always ends with an error. It can reach the cluster
 //! only through `redis.call`, and leaves no state behind for the next script.
 
-use quorate_common::resource_plan::MemoryPlan;
+use quorate_common::config::resource_plan::MemoryPlan;
 use std::any::Any;
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -7,6 +7,7 @@ pub mod load;
 pub mod node_defaults;
 pub mod online;
 pub mod read_consistency;
+pub mod resource_plan;
 mod secret;
 pub mod settings;
 pub mod spelling;
@@ -23,9 +24,9 @@ pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use tls::TlsFiles;
 
+use crate::config::resource_plan::HostLimits;
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::namespace::{EvictionPolicy, KeyspaceEventFlags};
-use crate::resource_plan::HostLimits;
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
 /// environment variable ([`settings`]).

@@ -14,7 +14,7 @@ use super::load::similar_setting;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::units::{format_bytes, format_duration, format_size};
 use super::validation::problems;
-use crate::resource_plan::MemoryPlan;
+use crate::config::resource_plan::MemoryPlan;
 
 /// The value of a setting on some nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

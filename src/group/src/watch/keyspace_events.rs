@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 use quorate_base::GroupId;
-use quorate_common::resource_plan::MemoryPlan;
+use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;
 

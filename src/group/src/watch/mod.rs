@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use quorate_common::resource_plan::MemoryPlan;
+use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_state::command::{Invalidation, SkipVersions};
 use quorate_state::map::{ChangeKind, ChangeRecord, Revision, TtlMap};
 use serde::{Deserialize, Serialize};

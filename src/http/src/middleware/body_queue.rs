@@ -30,14 +30,14 @@ impl BodyQueue {
     /// because their clients may have stalled.
     pub(crate) async fn admit(&self, bytes: usize, bytes_max: usize) -> AdmittedBody<'_> {
         let bytes = bytes.min(bytes_max);
-        let room = async {
+        let capacity = async {
             let head = self.head.lock().await;
             while self.admitted_bytes.load(Ordering::Relaxed) + bytes > bytes_max {
                 self.released.notified().await;
             }
             head
         };
-        let _head = timeout(HTTP_BODY_WAIT_MAX, room).await;
+        let _head = timeout(HTTP_BODY_WAIT_MAX, capacity).await;
         self.admitted_bytes.fetch_add(bytes, Ordering::Relaxed);
         AdmittedBody { queue: self, bytes }
     }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn body_waits_for_room_and_for_earlier_bodies() {
+    async fn body_waits_for_capacity_and_for_earlier_bodies() {
         let queue = BodyQueue::default();
         let first = queue.admit(6, 10).await;
         let (mut large, mut small) = (pin!(queue.admit(1000, 10)), pin!(queue.admit(1, 10)));

@@ -20,9 +20,9 @@ use quorate_cli_base::error::Failure;
 use quorate_cluster::{ClusterNode, SettingChanges, TinyMemory};
 use quorate_common::config::Config;
 use quorate_common::config::online::EVICTION_POLICY;
+use quorate_common::config::resource_plan::VALUE_COPIES;
 use quorate_common::config::units::format_bytes;
 use quorate_common::namespace::EvictionPolicy;
-use quorate_common::resource_plan::VALUE_COPIES;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -35,6 +35,8 @@ const REPLICA_ADDITION_KINDS: [&str; 2] = ["add-voter", "add-learner"];
 
 /// The group that stores the cluster metadata, and no keys of clients.
 pub const META_GROUP: GroupId = 0;
+/// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
+pub const STAMPS: &str = ".mirror";
 
 /// The parameters that a cluster is bootstrapped with. Every initial node derives the same initial state
 /// from them.

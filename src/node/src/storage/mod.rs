@@ -24,9 +24,9 @@ pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::online::{self, Capacity, Overrides};
+use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_common::config::{Config, units};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::resource_plan::MemoryPlan;
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
@@ -268,7 +268,7 @@ impl Storage {
         self.replicas.get(group).is_some()
     }
 
-    /// Waits while the heap leaves no room for the copies of further large requests. Call this before reading more of
+    /// Waits while the heap leaves no space for the copies of further large requests. Call this before reading more of
     /// one. The client buffers alone do not show that, because the writes of a disconnected client stay queued.
     pub async fn await_heap(&self) {
         let plan = &self.replicas.deps().plan;

@@ -84,7 +84,7 @@ fn host_that_is_too_small_is_refused_with_the_minimum() {
 
 #[test]
 fn limits_page_shows_the_plan() {
-    let page = include_str!("../../../../docs/reference/limits.md");
+    let page = include_str!("../../../../../docs/reference/limits.md");
     for limit in [128 * MIB, 256 * MIB, 512 * MIB, 1 << 30, 4 << 30] {
         let default = MemoryPlan::new(Some(limit), limit / 2);
         let highest = MemoryPlan::new(Some(limit), u64::MAX);
