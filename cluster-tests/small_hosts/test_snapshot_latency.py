@@ -7,7 +7,7 @@ import pytest
 
 from small_hosts.host import value_of, write
 from support.cluster import Cluster
-from support.resp import Connection
+from support.resp import Connection, call
 
 pytestmark = pytest.mark.on_disk
 
@@ -31,12 +31,12 @@ def latencies_ms(port, keys, is_done):
 
 
 def test_writes_during_a_snapshot(testbed, options):
-    node = Cluster(testbed, size=1, groups=1, timeout_s=300).start().node(1)
+    node = Cluster(testbed, size=1, groups=1).start().node(1)
     keys = int(1_000_000 * options.scale)
     assert write(node.resp, range(keys), VALUE_BYTES) == []
 
     def snapshot():
-        node.await_success("POST", "/v1/cluster/groups/1/snapshot")
+        call(node.resp, "SAVE")
         time.sleep(SECONDS_AFTER)
 
     snapshot()
