@@ -227,6 +227,12 @@ async fn leader_stays_until_the_transferee_has_the_committed_entries() {
     let (leader, transferee) = (rig.at(led_by), rig.others(&[led_by])[0]);
     rig.filter(transferee).drop_if(|seen| seen.service == wire::APPEND);
     rig.write(&[led_by], set("key", "new")).await;
+    // openraft may reply to a write before it publishes the new commit index.
+    until("the leader reports an entry that the transferee lacks", || {
+        let metrics = leader.status().metrics();
+        metrics.local_committed > metrics.replication.as_ref().and_then(|all| all[&transferee])
+    })
+    .await;
 
     // The transferee counts as unresponsive instead if its last acknowledgement is already too old.
     let refused = leader.members().transfer_to(transferee, Instant::now() + VOTER_ACKED_WITHIN).await;
