@@ -150,7 +150,10 @@ async fn compare_all(shape: Shape, failing: &'static [&'static [NodeId]]) {
             states.push(State { shape, down: &nodes[..split], lagging: &nodes[split..] });
         }
     }
-    join_all(states.into_iter().map(compare)).await;
+    // With more groups at once, a busy machine misses their leases, and they never get a stable leader.
+    for states in states.chunks(4) {
+        join_all(states.iter().copied().map(compare)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
