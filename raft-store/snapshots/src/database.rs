@@ -33,8 +33,6 @@ use parking_lot::{Condvar, Mutex};
 use quorate_base::blocking::cores;
 use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
 
-use crate::frame::{CHANGES, filler_key};
-
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.
 const LEAF_FANOUT: usize = 4;
@@ -45,6 +43,8 @@ const FILL_RATIO: f32 = 0.0;
 const LOCK_TRIES_MAX: u32 = 100;
 /// The size from which a value is worth moving out of the last leaf, in bytes.
 const LARGE_VALUE_BYTES: usize = 32 << 10;
+/// Separates the key of a large value from the number of the filler that follows it.
+const FILLER_MARK: [u8; 4] = [0; 4];
 
 type Db = sled::Db<LEAF_FANOUT>;
 
@@ -74,7 +74,7 @@ pub(crate) struct Sled {
     /// The clones that no thread uses. `Sled` has no clones at all only once it is closed.
     idle: Mutex<Vec<Db>>,
     returned: Condvar,
-    /// The key of the last large piece, if that is not flushed yet.
+    /// The key of the last large value, if that is not flushed yet.
     last_large_key: Option<Vec<u8>>,
 }
 
@@ -122,6 +122,15 @@ impl Sled {
     }
 }
 
+/// Returns the key of an empty value that sorts directly after `key`. Callers must not use such keys.
+fn filler_key(key: &[u8], number: u8) -> Vec<u8> {
+    [key, &FILLER_MARK, &[number]].concat()
+}
+
+fn is_filler(key: &[u8], value: &[u8]) -> bool {
+    value.is_empty() && key.split_last().is_some_and(|(_, rest)| rest.ends_with(&FILLER_MARK))
+}
+
 /// Converts a panic into an error. The caller must abandon the database that panicked.
 fn catch_panic<T>(operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
@@ -145,14 +154,16 @@ impl Database for Sled {
                 if !key.starts_with(prefix) {
                     break;
                 }
-                pairs.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
+                if !is_filler(&key, &value) {
+                    pairs.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
+                }
             }
             Ok(pairs)
         })
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        if value.len() >= LARGE_VALUE_BYTES && !key.starts_with(CHANGES) {
+        if value.len() >= LARGE_VALUE_BYTES {
             self.last_large_key = Some(key.to_vec());
         }
         self.with(|db| db.insert(key, value).map(drop))

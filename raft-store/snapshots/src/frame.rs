@@ -128,11 +128,6 @@ pub(crate) fn piece_key(id: SnapshotId, index: u32, piece: u32) -> Vec<u8> {
     [CHUNKS, &id.group.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes(), piece].concat()
 }
 
-/// Returns a key that is never read, and sorts between the key of a piece and that of the next one.
-pub(crate) fn filler_key(piece_key: &[u8], number: u8) -> Vec<u8> {
-    [piece_key, &0u32.to_be_bytes(), &[number]].concat()
-}
-
 /// A change of a group's current snapshot: to another one, or to none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoreChange {
