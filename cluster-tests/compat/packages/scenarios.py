@@ -488,6 +488,23 @@ async def failed_batch_releases_all_its_leases(s):
 
 
 @scenario
+async def failed_batch_stops_waiting_for_its_other_keys(s):
+    a = await s.driver()
+    failing, abandoned, busy = (s.name(index) for index in range(3))
+    for key in (failing, abandoned, busy):
+        await s.take_lease(key)
+    expected = a.proxy.misses + 2
+    batch = a.get_many([failing, abandoned])
+    await until(lambda: a.proxy.misses >= expected, "the batch to miss")
+    await s.command("DEL", failing)
+    (await s.next_load()).fails()
+    await batch.raises("load")
+    await s.command("DEL", abandoned)
+    await a.get(busy, wait_ms=1_000).raises("wait-timeout")
+    s.expect_loads(1)
+
+
+@scenario
 async def slow_batch_renews_all_its_leases(s):
     a, b = await s.driver(lease_ms=SHORT_MS), await s.driver()
     keys = [s.name(index) for index in range(3)]

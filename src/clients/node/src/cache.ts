@@ -88,28 +88,14 @@ export class Cache {
     const tagsOf = (key: string) => list("tag", typeof tags === "function" ? tags(key) : tags);
     const requested = list("key", keys).map((key) => ({ key, tags: tagsOf(key) }));
     const values = new Map<string, unknown>(requested.map(({ key }) => [key, null]));
-    const misses = new Map<string, Miss>();
-    const busy: Miss[] = [];
-    const read = async (miss: Miss) => {
-      const reply = await this.#read(miss.key, call);
-      if (!reply) misses.set(miss.key, miss);
-      else if (hasLease(reply)) misses.set(miss.key, this.#lease(miss, reply));
-      else if (mustWait(reply)) busy.push(miss);
-      else values.set(miss.key, this.#decode(reply[0]));
-    };
-    for (let start = 0; start < requested.length; start += BATCH_KEYS_MAX) {
-      const part = requested.slice(start, start + BATCH_KEYS_MAX);
-      const failure = (await Promise.allSettled(part.map(read))).find((result) => result.status === "rejected");
-      const missing = part.flatMap(({ key }) => misses.get(key) ?? []);
-      if (failure) {
-        for (const { lease } of missing) void lease?.release();
-        throw failure.reason;
-      }
-      if (missing.length === 0) continue;
-      for (const [key, value] of await this.#load(missing, loader, call)) values.set(key, value);
+    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock. It is for one
+    // key at a time, so that no waiter outlives a failed call and runs its loader afterwards.
+    let busy = await this.#readBatch(requested, loader, call, values);
+    const deadline = performance.now() + call.waitMs;
+    for (let first = busy.shift(); first; first = busy.shift()) {
+      values.set(first.key, await this.#get(first, loader, call, deadline));
+      busy = await this.#readBatch(busy, loader, call, values);
     }
-    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock.
-    await Promise.all(busy.map(async (miss) => values.set(miss.key, await this.#get(miss, loader, call))));
     return new Map([...values].filter(([, value]) => value !== null)) as Map<string, NonNullable<T>>;
   }
 
@@ -154,8 +140,32 @@ export class Cache {
     return holder.run(waitMs, options.signal, () => body({ fence: holder.fence, signal: holder.lost.signal, set }));
   }
 
-  async #get(miss: Miss, loader: Loader, call: Settings): Promise<unknown> {
-    const deadline = performance.now() + call.waitMs;
+  /** Reads or loads keys into `values`. Returns those that other callers are loading. */
+  async #readBatch(keys: Miss[], loader: Loader, call: Settings, values: Map<string, unknown>): Promise<Miss[]> {
+    const misses = new Map<string, Miss>();
+    const busy = new Set<Miss>();
+    const read = async (miss: Miss) => {
+      const reply = await this.#read(miss.key, call);
+      if (!reply) misses.set(miss.key, miss);
+      else if (hasLease(reply)) misses.set(miss.key, this.#lease(miss, reply));
+      else if (mustWait(reply)) busy.add(miss);
+      else values.set(miss.key, this.#decode(reply[0]));
+    };
+    for (let start = 0; start < keys.length; start += BATCH_KEYS_MAX) {
+      const part = keys.slice(start, start + BATCH_KEYS_MAX);
+      const failure = (await Promise.allSettled(part.map(read))).find((result) => result.status === "rejected");
+      const missing = part.flatMap(({ key }) => misses.get(key) ?? []);
+      if (failure) {
+        for (const { lease } of missing) void lease?.release();
+        throw failure.reason;
+      }
+      if (missing.length === 0) continue;
+      for (const [key, value] of await this.#load(missing, loader, call)) values.set(key, value);
+    }
+    return keys.filter((miss) => busy.has(miss));
+  }
+
+  async #get(miss: Miss, loader: Loader, call: Settings, deadline = performance.now() + call.waitMs): Promise<unknown> {
     for (;;) {
       let reply = await this.#read(miss.key, call);
       if (reply && mustWait(reply) && performance.now() < deadline) {

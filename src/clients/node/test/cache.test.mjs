@@ -15,11 +15,12 @@ for (const [name, connect] of Object.entries(clients)) {
     const other = new Cache(await connect(t));
     const loads = await Promise.all(keys.map((key) => startLoad(other, key)));
     const shared = t.mock.method(client, "sendCommand");
-    const waiting = new Cache(client, { waitConnections: 2 }).getOrLoadMany(keys, never);
+    const cache = new Cache(client, { waitConnections: 2 });
+    const waiting = Promise.all(keys.map((key) => cache.getOrLoad(key, never)));
     await blocked;
     assert.equal(duplicates.length, 2);
     await Promise.all(loads.map((finish, index) => finish(index)));
-    assert.deepEqual([...(await waiting).values()], [...keys.keys()]);
+    assert.deepEqual(await waiting, [...keys.keys()]);
     assert.ok(shared.mock.calls.every(({ arguments: [command] }) => !(command.args ?? command).includes("WAIT")));
   });
 
