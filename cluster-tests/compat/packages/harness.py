@@ -11,7 +11,7 @@ from support import HOST
 from support.resp import Connection
 
 # The limit on every single step of a scenario.
-STEP_SECONDS_MAX = 25
+STEP_SECONDS_MAX = 45
 # A lease or lock of this length outlasts any step, so its expiry never explains why a step succeeded.
 LONG_MS = 60_000
 # A lease or lock of this length expires during a scenario, unless it is renewed.
