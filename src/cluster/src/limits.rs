@@ -23,6 +23,9 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
 pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
 
+/// How long an operator's accepted membership change waits for its group to have a leader with a quorum again.
+pub const CHANGE_LEADER_WAIT: Duration = Duration::from_secs(15);
+
 /// How long a step of a membership change is repeated while its group has no leader, or is busy with a change that moves no data.
 pub const CHANGE_RETRY_MAX: Duration = Duration::from_secs(600);
 

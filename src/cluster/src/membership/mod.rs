@@ -37,8 +37,8 @@ use self::manual_placement::ManualChange;
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange};
 use crate::limits::{
-    CHANGE_LOCK_WAIT, CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED, OPERATION_POLL,
-    TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
+    CHANGE_LEADER_WAIT, CHANGE_LOCK_WAIT, CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED,
+    OPERATION_POLL, TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::operations::Operations;
 
@@ -182,15 +182,32 @@ impl Membership {
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
             // The rebalancer and other operations repeat their own changes, but an operator should not have to.
-            if matches!((&origin, &result), (ChangeOrigin::Operator, Err(ChangeError::NotLeader(_)))) {
-                let next_leader = replica.status().await_other_leader(Some(membership.storage.id));
-                if timeout(ADMIN_RPC_TIMEOUT, next_leader).await.is_ok() {
-                    return membership.await_change_for(group, change, origin).await;
-                }
+            if matches!((&origin, &result), (ChangeOrigin::Operator, Err(ChangeError::NotLeader(_))))
+                && timeout(CHANGE_LEADER_WAIT, membership.await_leader(&replica)).await.is_ok()
+            {
+                return membership.await_change_for(group, change, origin).await;
             }
             result.map_err(|error| change_error(group, error))
         });
         Ok(operation)
+    }
+
+    /// Waits until another node leads the group, or until a quorum confirms this one. A leader also refuses a change
+    /// while its voters respond late, and then it usually stays in office.
+    async fn await_leader(&self, replica: &Group) {
+        let confirmed = async {
+            loop {
+                tokio::time::sleep(OPERATION_POLL).await;
+                if replica.reads().read_index(false).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = replica.status().await_other_leader(Some(self.storage.id)) => {}
+            () = confirmed => {}
+        }
     }
 
     /// Locks a group's membership. Waits briefly, because reconciliation also takes the lock for a moment.

@@ -66,6 +66,24 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
     assert_eq!(found.as_deref(), Some(&b"new"[..]));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn replica_rejoins_although_the_leader_briefly_had_no_quorum() {
+    let mut cluster = TestCluster::start().await;
+    let group = cluster.at(1).group_of(&key("{one}")).unwrap();
+    change(cluster.at(1), group, GroupChange::RemoveVoter(3)).await;
+    let leader = cluster.leader(group).await;
+    let follower = if leader == 1 { 2 } else { 1 };
+    cluster.stop(follower).await;
+    // The read fails only at its deadline, when the leader's lease has expired.
+    read(cluster.at(leader), "{one}", Consistency::Linearizable).await.unwrap_err();
+
+    let started =
+        cluster.at(leader).membership().change_group(group, GroupChange::AddVoter(3)).await.unwrap();
+    cluster.restart(follower).await;
+    let finished = cluster.at(leader).operations().wait(&started.id, within(LONG)).await.unwrap();
+    assert_eq!(finished.state, OperationState::Done, "{finished:?}");
+}
+
 /// The leader's verdict after the replica has closed decides, not any earlier observation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replica_that_is_still_needed_keeps_its_data() {
