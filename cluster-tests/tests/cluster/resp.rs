@@ -1,5 +1,6 @@
 //! Consistency checks for Redis clients on both RESP ports, while leaders are killed.
 
+use futures_util::future::try_join_all;
 use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
@@ -73,7 +74,7 @@ async fn each_of_five_nodes_serves_or_redirects_every_key() -> anyhow::Result<()
 
 /// Writes keys of every group through every running node.
 async fn serve_every_key(cluster: &Cluster, protocol: Protocol) -> anyhow::Result<()> {
-    for (id, node) in cluster.endpoints_for(protocol) {
+    let clients = cluster.endpoints_for(protocol).into_iter().map(async |(id, node)| {
         let mut client = RespClient::default();
         for key in 0..KEYS {
             let what = format!("key {key} is written through node {id}");
@@ -84,8 +85,9 @@ async fn serve_every_key(cluster: &Cluster, protocol: Protocol) -> anyhow::Resul
             })
             .await?;
         }
-    }
-    Ok(())
+        anyhow::Ok(())
+    });
+    try_join_all(clients).await.map(drop)
 }
 
 async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {

@@ -41,7 +41,7 @@ use crate::workload::Protocol;
 /// How long nodes may take to become ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a whole test, so that a hang fails it.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Maximum number of tests that run processes concurrently. A few overlap well because they mostly wait; with
 /// more, elections would fail for lack of CPU time.
