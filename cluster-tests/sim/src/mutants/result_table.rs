@@ -21,10 +21,11 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the result is as required.
+    /// Whether the result is as required. A stuck simulation catches no mutant, because a starved one looks the same.
     pub fn passed(&self) -> bool {
+        let is_caught = self.search.caught.as_ref().is_some_and(|(_, kind)| kind != "stuck");
         match self.seed_limit {
-            Some(seed_limit) => self.search.caught.is_some() && self.search.seeds <= seed_limit,
+            Some(seed_limit) => is_caught && self.search.seeds <= seed_limit,
             None => self.search.caught.is_none(),
         }
     }
@@ -84,6 +85,13 @@ mod tests {
         assert!(!row(Some(20), 20, false).passed());
         assert!(row(None, 20, false).passed());
         assert!(!row(None, 20, true).passed());
+    }
+
+    #[test]
+    fn stuck_simulation_catches_no_mutant() {
+        let mut stuck = row(Some(20), 1, true);
+        stuck.search.caught = Some((1, "stuck".to_owned()));
+        assert!(!stuck.passed());
     }
 
     #[test]
