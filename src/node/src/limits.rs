@@ -65,8 +65,6 @@ pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 pub const OUTAGE_ATTEMPTS: usize = 3;
 /// When a client should repeat a request that needs such a group, in ms.
 pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
-/// The time that a pipeline must have left to continue after such a command. With less, the outcomes would be unknown.
-pub const PIPELINE_RESUME_TIME_MIN: Duration = Duration::from_millis(500);
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which a leader checks whether a latch has lost its holder or its leadership.

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::Requests;
 use super::write::{WriteResults, fail, group_of_command};
-use crate::deadline::{Deadline, left};
-use crate::limits::{PIPELINE_RESUME_TIME_MIN, PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
+use crate::deadline::Deadline;
+use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
@@ -131,11 +131,13 @@ impl Requests {
                         self.write_to_groups(segment, writes, &mut results, deadline.at()).boxed().await;
                 }
             }
+            let mut has_progressed = matches!(results[first], Some(Ok(_)));
             if let Some(Err(error)) = &results[first] {
-                smaller = self.limit_failure(error.clone(), writes, first..end, &mut results, deadline.at());
+                // The commands for other groups must not pay for the wait until this one was given up.
+                has_progressed = self.is_outage(error);
+                smaller = self.limit_failure(error.clone(), writes, first..end, &mut results);
             }
             commands_max = smaller.unwrap_or(BATCH_COMMANDS_MAX.min(2 * commands_max));
-            let has_progressed = matches!(results[first], Some(Ok(_)));
             let mut new_bytes = 0;
             while let Some(Some(result)) = results.get(first) {
                 new_bytes += result.as_ref().map_or(0, |done| done.reply.data_bytes());
@@ -245,6 +247,12 @@ impl Requests {
         None
     }
 
+    /// Returns whether a segment has failed because one group is known to lack a quorum.
+    fn is_outage(&self, error: &Error) -> bool {
+        error.kind == ErrorKind::NoLeader
+            && error.group.is_some_and(|group| self.router.outage_of(group).is_some())
+    }
+
     /// Decides which commands fail after a segment has failed as a whole with `error`. Returns the number of commands
     /// for the next segment, if that must be smaller.
     fn limit_failure(
@@ -253,15 +261,13 @@ impl Requests {
         writes: &[Command],
         segment: Range<usize>,
         results: &mut WriteResults,
-        deadline: Instant,
     ) -> Option<usize> {
         let needs_group =
             |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
-        let is_down = error.group.is_some_and(|group| self.router.is_down(group));
         match error.kind {
             _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
             // Only the commands for that group fail. A multiplexing client has unrelated ones in the same pipeline.
-            ErrorKind::NoLeader if is_down && left(deadline) >= PIPELINE_RESUME_TIME_MIN => {
+            _ if self.is_outage(&error) => {
                 let mut resent = 0;
                 for (index, result) in results.iter_mut().enumerate().skip(segment.start) {
                     if needs_group(&writes[index]) {

@@ -33,7 +33,8 @@ impl Router {
         self.outage_of(group).is_some_and(|outage| outage >= self.request_timeout())
     }
 
-    fn outage_of(&self, group: GroupId) -> Option<Duration> {
+    /// Returns for how long a group has had no quorum, if it has none.
+    pub(crate) fn outage_of(&self, group: GroupId) -> Option<Duration> {
         let outage = *self.outages.0.read().get(&group)?;
         // A local replica learns of a new leader before the next report.
         let has_ended =
