@@ -235,6 +235,13 @@ fn throughput_recovers_after_the_coordinator_changes_or_pauses() {
 }
 
 #[test]
+#[ignore = "long: simulates five nodes under load"]
+fn rounds_keep_their_turn_on_contended_keys_when_the_coordinator_crashes() {
+    assert_valid(Profile::ContendedCrash, 0..1);
+    assert_valid(Profile::ContendedCrash, 2..3);
+}
+
+#[test]
 #[ignore = "long: simulates six nodes under load"]
 fn other_groups_serve_when_one_loses_its_quorum_during_a_round() {
     assert_valid(Profile::LostQuorum, 0..2);

@@ -168,6 +168,8 @@ pub enum Scenario {
     CoordinatorChange,
     /// The coordinator is killed during a round. With odd seeds it loses power.
     CoordinatorCrash,
+    /// The coordinator is killed while all kinds of transactions compete for a few keys on slow machines.
+    ContendedCrash,
     /// A group loses its quorum during a round. With odd seeds its leader survives.
     LostQuorum,
     /// The disk of a leader stops responding.

@@ -92,6 +92,8 @@ pub enum Profile {
     CoordinatorChange,
     /// Scenario: the coordinator is killed during a round. With odd seeds it loses power.
     CoordinatorCrash,
+    /// Scenario: the coordinator is killed while all kinds of transactions compete for a few keys on slow machines.
+    ContendedCrash,
     /// Scenario: a group loses its quorum during a round. With odd seeds its leader survives.
     LostQuorum,
     /// Scenario: the disk of a leader stops responding.
@@ -140,6 +142,7 @@ impl Profile {
             Self::SlowScripts => "slow-scripts",
             Self::CoordinatorChange => "coordinator-change",
             Self::CoordinatorCrash => "coordinator-crash",
+            Self::ContendedCrash => "contended-crash",
             Self::LostQuorum => "lost-quorum",
             Self::StalledDisk => "stalled-disk",
             Self::FiveNodes => "five-nodes",
@@ -217,6 +220,9 @@ impl Plan {
             Profile::SlowScripts => measured(Scenario::SlowScripts),
             Profile::CoordinatorChange => measured(Scenario::CoordinatorChange),
             Profile::CoordinatorCrash => measured(Scenario::CoordinatorCrash),
+            Profile::ContendedCrash => {
+                Self { nodes: 5, groups: 5, sync_ns: (5 * MS, 25 * MS), ..measured(Scenario::ContendedCrash) }
+            }
             Profile::LostQuorum => measured(Scenario::LostQuorum),
             Profile::StalledDisk => Self { nodes: 3, groups: 3, ..measured(Scenario::StalledDisk) },
             Profile::FiveNodes => {

@@ -124,7 +124,8 @@ pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
 /// How long an ordered prepare of a round waits for its keys at first.
 pub const ROUND_PATIENCE: Duration = Duration::from_millis(100);
 /// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a request.
-pub const ROUND_PATIENCE_FACTOR: u32 = 4;
+/// A round that gives up loses its place in the queues of its keys, so the second attempt should be the last.
+pub const ROUND_PATIENCE_FACTOR: u32 = 16;
 /// The requests for a key wait outside the rounds once one transaction has locked or latched it for this long.
 pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
 /// The pause before such a request joins the queue again. It is short enough to notice each new holder.

@@ -19,7 +19,7 @@ use quorate_state::command::{
     DelegatedResult, ProposalTag, Replies, decode_commands, encode_commands, put_replies, replies,
 };
 use quorate_util::outcome::Outcome;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Coordinator;
 use super::delegation::DelegatedProposal;
@@ -91,9 +91,10 @@ impl Coordinator {
     }
 
     /// Returns if a node is late and no longer runs the rounds. It may be cut off from all nodes but this one.
+    /// Leaving a node that is only busy would fence the request, and so abort the round of all the others.
     async fn await_replacement(&self, node: NodeId) {
         loop {
-            sleep_until(self.probe_deadline()).await;
+            sleep(self.round_overdue()).await;
             if self.round_node() != node {
                 return;
             }

@@ -169,6 +169,11 @@ impl Coordinator {
         tokio::join!(self.serve_queue(), self.refresh_times());
     }
 
+    /// Returns the time after which a round is taken to be stuck, rather than to be waiting for its keys.
+    pub(super) fn round_overdue(&self) -> Duration {
+        2 * left(self.probe_deadline())
+    }
+
     async fn serve_queue(self: &Arc<Self>) {
         loop {
             // Ready requests join, and the resolver sends the `Finish` of the previous round.
@@ -176,8 +181,7 @@ impl Coordinator {
             let round = self.queue.take_round();
             if !round.is_empty() {
                 // If all its groups are unavailable, a round cannot even abort. It must not stop the other groups.
-                let wait_max = 2 * left(self.probe_deadline());
-                let _ = timeout(wait_max, task::spawn(self.clone().run_round(round))).await;
+                let _ = timeout(self.round_overdue(), task::spawn(self.clone().run_round(round))).await;
             } else {
                 self.queue.joined.notified().await;
             }

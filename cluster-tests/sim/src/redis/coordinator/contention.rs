@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use quorate_test_resp::Value;
 use tokio::time::sleep;
 
-use super::load::{Completed, Pace, increments, mget, mset, multi, random_keys, sets};
+use super::load::{Commands, Completed, Pace, SCRIPT, increments, mget, mset, multi, random_keys, sets};
 use super::{Bench, CLIENTS, POPULAR_KEYS, Prepares, REQUEST_TIMEOUT, Result};
 use crate::clock::MS;
 use crate::request::key;
@@ -21,11 +21,6 @@ const MANY_CLIENTS: u64 = 768;
 const STARVED_AFTER: Duration = Duration::from_millis(500);
 /// With such syncs, a round holds its keys for longer than screening usually tolerates, in ns.
 const SLOW_SYNC_NS: u64 = 80 * MS;
-/// Increments its first and its last key. It has no spaces, because they separate the arguments.
-const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[#KEYS]))";
-
-/// Returns the commands that write these keys.
-type Write = fn(&[String]) -> Vec<String>;
 
 /// What a load has achieved, and what that took.
 struct Cost {
@@ -35,7 +30,7 @@ struct Cost {
     prepares: Prepares,
 }
 
-fn measure(bench: &mut Bench, what: &str, clients: u64, keyspace: u64, write: Write) -> Result<Cost> {
+fn measure(bench: &mut Bench, what: &str, clients: u64, keyspace: u64, write: Commands) -> Result<Cost> {
     let began_ns = bench.now_ns();
     let entries_before = log_entries(&bench.run.cluster);
     let prepares_before = Prepares::of(&bench.run.cluster);
@@ -62,7 +57,7 @@ fn warm_up(bench: &mut Bench) -> Result {
 
 pub(super) fn popular_keys(bench: &mut Bench) -> Result {
     warm_up(bench)?;
-    let writes: [(&str, Write); 3] =
+    let writes: [(&str, Commands); 3] =
         [("pipelines", sets), ("MSET", mset), ("MULTI", |keys| multi(increments(keys, 1)))];
     for (what, write) in writes {
         let rare = measure(bench, what, CLIENTS, RARE_KEYS, write)?;
@@ -83,7 +78,7 @@ pub(super) fn popular_keys(bench: &mut Bench) -> Result {
 pub(super) fn many_clients(bench: &mut Bench) -> Result {
     warm_up(bench)?;
     // Few keys per request keep the simulation cheap.
-    let write: Write = |keys| mset(&keys[..4]);
+    let write: Commands = |keys| mset(&keys[..4]);
     let few = measure(bench, "MSET", CLIENTS, POPULAR_KEYS, write)?.per_second;
     let many = measure(bench, "MSET", MANY_CLIENTS, POPULAR_KEYS, write)?.per_second;
     bench.require(

@@ -17,6 +17,8 @@ use crate::redis::connection::{Connection, encode};
 
 /// Busy clients start within this time, in ns. Otherwise all would share one round, and leave a gap after it.
 const START_SPREAD_NS: u64 = 12 * MS;
+/// Increments its first and its last key. It has no spaces, because they separate the arguments.
+pub(super) const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[#KEYS]))";
 
 /// Returns the commands of a client's next request.
 type Generate = dyn Fn(&mut StdRng) -> Vec<String> + Send + Sync;
@@ -175,6 +177,9 @@ async fn exchange(connection: &mut Connection, commands: &[String]) -> Option<Ve
 pub(super) fn random_keys(random: &mut StdRng, count: usize, keyspace: u64) -> Vec<String> {
     (0..count).map(|_| format!("key-{}", random.random_range(0..keyspace))).collect()
 }
+
+/// Returns the commands of a request for these keys.
+pub(super) type Commands = fn(&[String]) -> Vec<String>;
 
 pub(super) fn sets(keys: &[String]) -> Vec<String> {
     keys.iter().map(|key| format!("SET {key} 1")).collect()

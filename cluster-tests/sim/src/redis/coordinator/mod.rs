@@ -46,6 +46,7 @@ pub(crate) fn run_scenario(run: &mut Run, scenario: Scenario) -> Result {
         Scenario::SlowScripts => recovery::slow_scripts(bench),
         Scenario::CoordinatorChange => recovery::coordinator_change(bench),
         Scenario::CoordinatorCrash => outages::coordinator_crash(bench),
+        Scenario::ContendedCrash => outages::contended_crash(bench),
         Scenario::LostQuorum => outages::lost_quorum(bench),
         Scenario::StalledDisk => outages::stalled_disk(bench),
     }?;

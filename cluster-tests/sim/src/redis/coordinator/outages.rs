@@ -4,8 +4,9 @@ use quorate_base::GroupId;
 use quorate_node::metadata::META_GROUP;
 use quorate_test_resp::Value;
 use rand::Rng;
+use rand::seq::IndexedRandom as _;
 
-use super::load::{Pace, increments, mget, multi};
+use super::load::{Commands, Pace, SCRIPT, increments, mget, multi};
 use super::{Bench, Prepares, REQUEST_TIMEOUT, Result, WITHIN_NS};
 use crate::clock::{MS, SECOND};
 use crate::outcome::Violation;
@@ -73,6 +74,49 @@ pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     Ok(())
 }
 
+/// Regression test: rounds lost their place in the queues of busy keys twice before they committed. After the crash,
+/// the other nodes also left the interim coordinator while its round was waiting.
+pub(super) fn contended_crash(bench: &mut Bench) -> Result {
+    let coordinator = bench.coordinator()?;
+    let mut others = bench.nodes();
+    others.retain(|&node| node != coordinator);
+    let counters = bench.key_per_group("counter");
+    bench.request(coordinator, increments(&counters, 1))?;
+    let start = |bench: &mut Bench, pace, commands: Commands| {
+        let counters = counters.clone();
+        let load = bench.start_load(&others, 4, pace, move |random| {
+            let count = random.random_range(2..=counters.len());
+            commands(&counters.choose_multiple(random, count).cloned().collect::<Vec<_>>())
+        });
+        // The random choices of a load follow from the time of its start.
+        bench.run.pass(MS).map(|()| load)
+    };
+    let script: Commands = |keys| vec![format!("EVAL {SCRIPT} {} {}", keys.len(), keys.join(" "))];
+    let watch: Commands = |keys| [vec![format!("WATCH {}", keys[0])], multi(increments(keys, 1))].concat();
+    let msetnx: Commands = |keys| vec![format!("MSETNX {} 1", keys.join(" 1 "))];
+    let paced = Pace::Every(250 * MS);
+    let loads = [
+        ("pipelines", start(bench, Pace::Busy, |keys| increments(keys, 1))?, REQUEST_TIMEOUT / 2),
+        ("MULTI", start(bench, Pace::Busy, |keys| multi(increments(keys, 1)))?, REQUEST_TIMEOUT / 2),
+        ("scripts", start(bench, Pace::Busy, script)?, REQUEST_TIMEOUT),
+        ("WATCH", start(bench, Pace::Busy, watch)?, REQUEST_TIMEOUT),
+        ("MSETNX", start(bench, Pace::Busy, msetnx)?, REQUEST_TIMEOUT),
+        ("INCRBY", start(bench, paced, |keys| increments(&keys[..1], 1))?, REQUEST_TIMEOUT),
+        ("MGET", start(bench, paced, mget)?, REQUEST_TIMEOUT),
+    ];
+    bench.run.pass(3 * SECOND)?;
+    let loses_power = !bench.run.cluster.seed.0.is_multiple_of(2);
+    bench.machine(coordinator).crash(loses_power);
+    bench.run.pass(5 * SECOND)?;
+    for (_, load, _) in &loads {
+        load.stop();
+    }
+    for (what, load, limit) in loads {
+        bench.finish(what, load, limit)?;
+    }
+    Ok(())
+}
+
 /// Two nodes to kill, and the groups that have no quorum without them.
 #[derive(Debug)]
 struct Outage {
@@ -124,6 +168,11 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     for victim in outage.victims {
         bench.machine(victim).crash(false);
     }
+    // The survivors cannot know yet that these requests need a group without a quorum.
+    let twice = [&counters[..], &counters[..]].concat();
+    let reads = twice.iter().map(|counter| format!("GET {counter}")).collect();
+    let first_pipelines =
+        [increments(&twice, 0), reads].map(|commands| start(bench, 4, Pace::Busy, commands));
     sharing.stop();
     let pace = Pace::Every(500 * MS);
     let later = start(bench, 4, pace, multi(increments(&available, 0)));
@@ -134,11 +183,22 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     bench.finish("other groups, when the quorum is lost", sharing, REQUEST_TIMEOUT)?;
     bench.finish("other groups, during the outage", later, REQUEST_TIMEOUT)?;
     bench.finish("a single key of the interrupted round", single, REQUEST_TIMEOUT)?;
+    for load in first_pipelines {
+        let requests = bench.drain(load)?;
+        let replies = requests.iter().flat_map(|request| request.values().zip(&twice));
+        let failed = replies
+            .filter(|(reply, key)| matches!(reply, Value::Error(_)) && available.contains(key))
+            .count();
+        bench.require(
+            !requests.is_empty() && failed == 0,
+            format!("{failed} commands for other groups fail in the first {} pipelines", requests.len()),
+        );
+    }
     let aborted = Prepares::of(&bench.run.cluster).aborted;
     bench.require(aborted > 0, format!("{aborted} prepares were aborted"));
     bench.run.pass(SECOND)?;
     for &node in &survivors {
-        let mixed = bench.request(node, increments(&[&counters[..], &counters[..]].concat(), 0))?;
+        let mixed = bench.request(node, increments(&twice, 0))?;
         let succeeded = mixed.values().filter(|value| matches!(value, Value::Integer(_))).count();
         bench.require(
             succeeded == 2 * available.len() && mixed.latency_ns < 250 * MS,
