@@ -61,6 +61,8 @@ pub struct AuthenticatorOptions {
     pub has_all_channels: bool,
     /// The setting `acllog-max-len`.
     pub log_max_len: usize,
+    /// Whether failed attempts never lock an address out (`--auth-lockout no`).
+    pub allows_guessing: bool,
 }
 
 /// The users that this node knows.
@@ -82,6 +84,7 @@ pub struct Authenticator {
     root: Option<Arc<User>>,
     requires_passwords: bool,
     expects_changed_default: bool,
+    allows_guessing: bool,
     has_all_channels: AtomicBool,
     known: ArcSwap<KnownUsers>,
     /// A copy of the generation of `known`, which every batch of commands reads.
@@ -105,6 +108,7 @@ impl Authenticator {
             root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
             requires_passwords: options.requires_passwords,
             expects_changed_default: options.expects_changed_default,
+            allows_guessing: options.allows_guessing,
             has_all_channels: options.has_all_channels.into(),
             known: ArcSwap::from_pointee(known),
             generation: AtomicU64::new(0),
@@ -222,7 +226,10 @@ impl Authenticator {
             return Err(Denied::Limited { retry_after_ms });
         }
         let Some(caller) = caller else {
-            limiter.record_failure(from, now.boot_ms);
+            if !self.allows_guessing {
+                let credentials = Digest::of(&[digest.to_hex().as_bytes(), name].concat());
+                limiter.record_failure(from, credentials, now.boot_ms);
+            }
             return Err(Denied::Invalid);
         };
         self.check_current(&caller, now).map(|()| caller)

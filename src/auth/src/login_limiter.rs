@@ -1,12 +1,16 @@
 //! Rate limit on failed authentication attempts: a leaky bucket per client address.
 //!
 //! An address that overflows its bucket is locked out for a while. Its passwords are then refused without being compared,
-//! because a correct one would otherwise stand out.
+//! because a correct one would otherwise stand out. A repeated wrong password does not count: it tells a guesser nothing new,
+//! and it is what a client with an outdated configuration sends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
-use crate::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX, AUTH_LOCKOUT};
+use crate::limits::{
+    AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX, AUTH_LOCKOUT, AUTH_REMEMBERED_MAX,
+};
+use crate::password::Digest;
 
 /// How long a failed authentication attempt counts towards the limit, in ms.
 const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
@@ -26,6 +30,8 @@ struct Bucket {
     /// The time at which the last failure will be forgotten, in ms.
     empty_at_ms: u64,
     locked_until_ms: u64,
+    /// The hashes of the latest wrong credentials, oldest first.
+    wrong: VecDeque<Digest>,
 }
 
 impl Limiter {
@@ -35,10 +41,18 @@ impl Limiter {
         bucket.locked_until_ms.checked_sub(now_ms).filter(|left_ms| *left_ms > 0)
     }
 
-    pub(super) fn record_failure(&mut self, from: IpAddr, now_ms: u64) {
+    /// Counts a failure, unless the address has recently sent the same `credentials`.
+    pub(super) fn record_failure(&mut self, from: IpAddr, credentials: Digest, now_ms: u64) {
         let from = network(from);
         self.evict_if_full(from, now_ms);
         let bucket = self.buckets.entry(from).or_default();
+        if bucket.wrong.contains(&credentials) {
+            return;
+        }
+        if bucket.wrong.len() == AUTH_REMEMBERED_MAX {
+            bucket.wrong.pop_front();
+        }
+        bucket.wrong.push_back(credentials);
         bucket.empty_at_ms = bucket.empty_at_ms.max(now_ms) + FAILURE_WINDOW_MS;
         if bucket.empty_at_ms - now_ms > (AUTH_FAILURES_MAX - 1) * FAILURE_WINDOW_MS {
             bucket.locked_until_ms = now_ms + AUTH_LOCKOUT.as_millis() as u64;
@@ -73,8 +87,8 @@ mod tests {
     use super::*;
 
     fn fail(limiter: &mut Limiter, from: &str, times: u64) {
-        for _ in 0..times {
-            limiter.record_failure(from.parse().unwrap(), 0);
+        for guess in 0..times {
+            limiter.record_failure(from.parse().unwrap(), Digest::of(format!("{from}{guess}").as_bytes()), 0);
         }
     }
 
@@ -98,7 +112,7 @@ mod tests {
         let mut limiter = Limiter::default();
         fail(&mut limiter, "10.0.0.1", AUTH_FAILURES_MAX);
         for number in 0..AUTH_ADDRESSES_MAX as u32 + 10 {
-            limiter.record_failure(Ipv4Addr::from(number).into(), 0);
+            limiter.record_failure(Ipv4Addr::from(number).into(), Digest::of(b"guess"), 0);
         }
         assert_eq!(limiter.buckets.len(), AUTH_ADDRESSES_MAX);
         assert!(limiter.lockout_ms("10.0.0.1".parse().unwrap(), 0).is_some());

@@ -118,6 +118,8 @@ pub struct Config {
     pub acl_users: Option<Secret>,
     /// Whether a new user may use all channels, rather than none.
     pub acl_pubsub_default: bool,
+    /// Whether an address that tries many different passwords is locked out for a while.
+    pub auth_lockout: bool,
     /// The number of entries that `ACL LOG` keeps.
     pub acllog_max_len: usize,
     /// Whether Redis clients of other machines are refused while the `default` user needs no password.
@@ -229,6 +231,7 @@ impl Default for Config {
             acl_file: None,
             acl_users: None,
             acl_pubsub_default: false,
+            auth_lockout: true,
             acllog_max_len: 128,
             protected_mode: false,
             metrics_open: false,

@@ -83,6 +83,7 @@ impl UserSettings {
                 || config.data_dir.join(CHANGED_DEFAULT_FILE).exists(),
             has_all_channels,
             log_max_len: config.acllog_max_len,
+            allows_guessing: !config.auth_lockout,
         };
         Ok(Self { options, seeds })
     }

@@ -137,8 +137,11 @@ async fn guessing_locks_out_passwords_but_not_tokens() {
     let (_, token) = secured.token("app", &["+ping"]).await;
     let mut redis = secured.redis(AuthCluster::root()).await;
     assert_eq!(redis.call("CONFIG SET requirepass weak").await, "+OK");
-    let mut guesses = 0;
-    while redis.call("AUTH guess").await.starts_with("-WRONGPASS ") {
+    for _ in 0..5 * AUTH_FAILURES_MAX {
+        assert!(redis.call("AUTH outdated").await.starts_with("-WRONGPASS "), "a repetition is no guess");
+    }
+    let mut guesses = 1;
+    while redis.call(&format!("AUTH guess-{guesses}")).await.starts_with("-WRONGPASS ") {
         guesses += 1;
     }
     assert!(guesses >= AUTH_FAILURES_MAX, "{guesses}");
@@ -196,6 +199,21 @@ async fn http_needs_the_equivalent_command() {
         assert_eq!(secured.call(Some(&lister), "GET", path, "").await.status, expected, "{path}");
     }
     secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lockout_can_be_turned_off() {
+    let cluster = Cluster::single_with(|config| {
+        config.requirepass = Some(Secret::new("pw"));
+        config.auth_lockout = false;
+    })
+    .await;
+    let mut redis = sign_in(cluster.servers[0].resp, "pw").await;
+    for guess in 0..5 * AUTH_FAILURES_MAX {
+        assert!(redis.call(&format!("AUTH guess-{guess}")).await.starts_with("-WRONGPASS "));
+    }
+    assert_eq!(redis.call("AUTH pw").await, "+OK");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

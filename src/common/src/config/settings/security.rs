@@ -115,6 +115,13 @@ pub(super) const ACL_PUBSUB_DEFAULT: Setting = Setting {
     help: "Channels of a user that is created or reset through this node",
     apply: |s, t| assign(&mut s.node.acl_pubsub_default, all_channels(t)),
 };
+pub(super) const AUTH_LOCKOUT: Setting = Setting {
+    name: "auth-lockout",
+    value: "yes|no",
+    default: Some("yes"),
+    help: "Refuse all passwords from an address for a while after it has tried many different wrong ones",
+    apply: |s, t| assign(&mut s.node.auth_lockout, yes_no(t)),
+};
 pub(super) const ACLLOG_MAX_LEN: Setting = Setting {
     name: "acllog-max-len",
     value: "N",
