@@ -221,6 +221,14 @@ impl CommandInfo {
         self.flags.contains(&"no_mandatory_keys")
     }
 
+    /// Returns whether the command reveals the value of each of its keys, whatever its options are.
+    pub fn reveals_all_keys(&self) -> bool {
+        let reveals = |key_spec: &KeySpec| {
+            key_spec.flags.contains(&"access") && !key_spec.flags.contains(&"variable_flags")
+        };
+        !self.keys.is_empty() && self.keys.iter().all(reveals)
+    }
+
     /// Returns the keys among a command's arguments, each with its access flags, or `None` if the key
     /// specifications cannot locate them.
     pub fn keys<'a>(&'a self, args: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a [&'static str])>> {

@@ -47,6 +47,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "delifeq", 3, WRITE_FAST, KeyPositions::ONE)
         .docs("9.0.0", "O(1)", "Delete a key if its value equals a string.")
         .differs("A command of Valkey 9.")
+        .with(&[Property::RevealsValue])
         .planned_by(delifeq),
 ];
 

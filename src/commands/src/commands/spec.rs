@@ -72,6 +72,11 @@ pub enum Property {
     SlowToPlan,
     /// Building the reply encodes the whole value of the key.
     EncodesValue,
+    /// The reply reveals values, although the flags of the key in Redis and Valkey do not say so.
+    RevealsValue,
+    /// The command affects or reveals all databases, so a user that is limited to some may not run it. For example, a
+    /// low `maxmemory` evicts every key.
+    AllDatabases,
 }
 
 /// No flags.

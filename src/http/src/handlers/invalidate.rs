@@ -58,6 +58,9 @@ pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiRe
     // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
     caller.check_prefix("cache.invalidate", KeyAccess::WRITE, namespace, covered.as_bytes())?;
+    if prefix.as_deref() == Some("") {
+        caller.check_prefix("flushdb", KeyAccess::WRITE, namespace, b"")?;
+    }
     let tags = Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))?;
     let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));
     let prefix = prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into()));

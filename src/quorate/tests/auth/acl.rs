@@ -202,6 +202,31 @@ async fn http_needs_the_equivalent_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn permissions_follow_what_a_command_really_does() {
+    let secured = AuthCluster::single().await;
+    let mut root = secured.redis(AuthCluster::root()).await;
+    for command in ["XADD x:s 1-1 secret 1", "XGROUP CREATE x:s g 0"] {
+        assert!(!root.call(command).await.starts_with('-'), "{command}");
+    }
+    let (_, writer) = secured.token("writer", &["~S* ~> %W~x:* +@all"]).await;
+    let mut redis = secured.redis(&writer).await;
+    let disguised = "XREADGROUP NOACK GROUP g STREAMS STREAMS x:s >";
+    assert!(redis.call(disguised).await.starts_with("-NOPERM "));
+    assert!(redis.call(&format!("CACHE.ONCE S {disguised}")).await.starts_with('-'));
+    let script = "return redis.call(unpack(ARGV))";
+    let eval: Vec<&str> = ["EVAL", script, "0"].into_iter().chain(disguised.split(' ')).collect();
+    assert!(redis.call_args(&eval).await.contains("no permissions"));
+
+    let (_, careful) = secured.token("careful", &["~* +@all -@dangerous"]).await;
+    let mut redis = secured.redis(&careful).await;
+    assert!(redis.call_args(&["CACHE.INVALIDATE", "PREFIX", ""]).await.starts_with("-NOPERM "));
+    assert_eq!(secured.call(Some(&careful), "POST", "/v1/invalidate", r#"{"prefix":""}"#).await.status, 403);
+    assert_eq!(redis.call("CACHE.INVALIDATE PREFIX user:").await, "+OK");
+    assert_eq!(redis.call("XLEN x:s").await, ":1");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lockout_can_be_turned_off() {
     let cluster = Cluster::single_with(|config| {
         config.requirepass = Some(Secret::new("pw"));

@@ -205,7 +205,7 @@ fn check_plan(
 ) -> Result<(), Refusal> {
     let name = spec.resolve(arguments).unwrap_or(spec).name;
     let command = command_info::by_name(name).ok_or(Refusal::Command(name))?;
-    rules::check_plan(user, (command, arguments.first().map(|first| &first[..])), namespace, plan)
+    rules::check_plan(user, (command, arguments), namespace, plan)
 }
 
 /// Makes both checks of a command without executing it. `args[0]` is its name.

@@ -11,19 +11,15 @@ use quorate_auth::{KeyAccess, Right, Selector, User};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::command_info::{self, CommandInfo};
 use quorate_commands::commands::args::is_keyword;
+use quorate_commands::commands::spec::Property;
 use quorate_commands::plan::{KeyspaceOp, Plan, WaitPlan};
 use quorate_state::command::{Access, Command};
 
-use crate::command_table::TopicKind;
+use crate::command_table::{self, TopicKind};
 use crate::pubsub::is_sentinel_channel;
 
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
 const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
-
-/// The commands that affect or reveal all namespaces, so that a user limited to some may not run them. For example, a low
-/// `maxmemory` evicts every key.
-const FOR_ALL_NAMESPACES: [&str; 6] =
-    ["acl|load", "acl|log", "acl|save", "client|kill", "config|set", "shutdown"];
 
 /// What a user lacks. If several selectors refuse, the greatest refusal is reported, as in Redis.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +49,11 @@ impl<'a> Invocation<'a> {
             || command_info::by_name(&String::from_utf8_lossy(args.first()?).to_ascii_lowercase());
         Some(Self { command: command_info::for_call(args).or_else(container)?, args, namespace })
     }
+
+    fn has(self, property: Property) -> bool {
+        let Some((name, arguments)) = self.args.split_first() else { return false };
+        command_table::find(name).is_some_and(|entry| entry.spec.call_has(arguments, property))
+    }
 }
 
 /// Checks the command, and the keys and channels among its arguments.
@@ -60,7 +61,7 @@ pub(crate) fn check_arguments(user: &User, call: Invocation<'_>) -> Result<(), R
     if call.command.flags.contains(&"no_auth") {
         return Ok(());
     }
-    if FOR_ALL_NAMESPACES.contains(&call.command.name) && user.namespaces().is_some() {
+    if call.has(Property::AllDatabases) && user.namespaces().is_some() {
         return Err(Refusal::Command(call.command.name));
     }
     any_selector(user, |selector| check_with(selector, call))
@@ -103,6 +104,7 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
         "cluster|countkeysinslot" | "cluster|getkeysinslot" => {
             selector.allows_prefix(KeyAccess::READ, namespace, b"").then_some(()).ok_or(refused)
         }
+        "cache.invalidate" if is_flush(args) && !may_flush(selector) => Err(Refusal::Command("flushdb")),
         "cache.invalidate" => {
             // Any key may have a tag.
             let prefix = match arguments {
@@ -125,12 +127,25 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
     }
 }
 
+/// Returns whether a call, which begins with the command's name, invalidates every key of its database.
+pub(crate) fn is_flush(args: &[Bytes]) -> bool {
+    matches!(args, [name, kind, prefix]
+        if is_keyword(name, "cache.invalidate") && is_keyword(kind, "prefix") && prefix.is_empty())
+}
+
+fn may_flush(selector: &Selector) -> bool {
+    command_info::by_name("flushdb").is_some_and(|flush| selector.allows_command(flush, None))
+}
+
+/// Returns the call that `CACHE.ONCE key command argument…` makes.
+pub(crate) fn wrapped<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a [Bytes]> {
+    arguments.get(1..).filter(|_| name == "cache.once")
+}
+
 fn check_keys(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> {
     let keys = call.command.keys(call.args).ok_or(Refusal::Command(call.command.name))?;
     for (position, (key, flags)) in keys.into_iter().enumerate() {
-        // These reveal values, although their flags in Redis and Valkey do not say so.
-        let reads =
-            flags.contains(&"access") || ["delifeq", "xautoclaim", "xclaim"].contains(&call.command.name);
+        let reads = flags.contains(&"access") || call.has(Property::RevealsValue);
         let writes = ["insert", "update", "delete"].iter().any(|flag| flags.contains(flag));
         if !selector.allows_key(KeyAccess { reads, writes }, call.namespace, key) {
             return Err(Refusal::Key(position, key.clone()));
@@ -157,10 +172,14 @@ fn check_sort_options(selector: &Selector, call: Invocation<'_>) -> Result<(), R
 /// Checks the keys of a plan, which belongs to `command` or to one of its steps.
 pub(crate) fn check_plan(
     user: &User,
-    (command, first_argument): (&'static CommandInfo, Option<&[u8]>),
+    (command, arguments): (&'static CommandInfo, &[Bytes]),
     namespace: NamespaceId,
     plan: &Plan,
 ) -> Result<(), Refusal> {
+    let first_argument = arguments.first().map(|first| &first[..]);
+    // A key specification that searches for a keyword can be misled by a name that looks like it.
+    let planned = wrapped(command.name, arguments).and_then(command_info::for_call).unwrap_or(command);
+    let least = KeyAccess { reads: planned.reveals_all_keys(), writes: false };
     any_selector(user, |selector| {
         if !selector.allows_command(command, first_argument) {
             return Err(Refusal::Command(command.name));
@@ -168,13 +187,11 @@ pub(crate) fn check_plan(
         match plan {
             // The steps of a multi-step command are checked individually as they run.
             Plan::Immediate(_) | Plan::Steps(_) => Ok(()),
-            Plan::Read { reads, .. } => {
-                reads.iter().try_for_each(|(key, _)| check_key(selector, KeyAccess::ANY, key))
-            }
+            Plan::Read { reads, .. } => reads.iter().try_for_each(|(key, _)| check_key(selector, least, key)),
             Plan::Write { commands, .. } => {
-                commands.iter().try_for_each(|stored| check_stored(selector, stored))
+                commands.iter().try_for_each(|stored| check_stored(selector, least, stored))
             }
-            Plan::Pop(pops, _) => pops.iter().try_for_each(|pop| check_stored(selector, &pop.command)),
+            Plan::Pop(pops, _) => pops.iter().try_for_each(|pop| check_stored(selector, least, &pop.command)),
             Plan::Wait(WaitPlan::Lock(lock, _)) => check_key(selector, KeyAccess::WRITE, &lock.key),
             // A fill lease makes other clients wait, so acquiring one needs write permission.
             Plan::Wait(WaitPlan::Fill(fill)) => check_key(selector, KeyAccess::BOTH, &fill.key),
@@ -190,16 +207,15 @@ fn check_key(selector: &Selector, access: KeyAccess, key: &Key) -> Result<(), Re
     selector.allows_stored_key(access, key).then_some(()).ok_or_else(refusal)
 }
 
-/// Checks a command of the store. Whether its reply reveals a value depends on the Redis command, so that is left to
-/// [`check_arguments`].
-fn check_stored(selector: &Selector, command: &Command) -> Result<(), Refusal> {
+/// Checks a command of the store. Each of its keys needs at least the access `least`.
+fn check_stored(selector: &Selector, least: KeyAccess, command: &Command) -> Result<(), Refusal> {
     for (key, _) in command.compared() {
-        check_key(selector, KeyAccess::ANY, key)?;
+        check_key(selector, least, key)?;
     }
     for (key, access) in command.own_keys() {
-        check_key(selector, if access == Access::Reads { KeyAccess::ANY } else { KeyAccess::WRITE }, key)?;
+        check_key(selector, KeyAccess { writes: access != Access::Reads, ..least }, key)?;
     }
-    command.nested().try_for_each(|nested| check_stored(selector, nested))
+    command.nested().try_for_each(|nested| check_stored(selector, least, nested))
 }
 
 /// The user needs access to every key that the command could return or delete: with a pattern, all keys that start with

@@ -281,7 +281,7 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Sentinel,
     ),
     (
-        server_spec("server", "shutdown", -1, "1.0.0", "Stop this node gracefully.").with(&[NoMulti]).differs(
+        server_spec("server", "shutdown", -1, "1.0.0", "Stop this node gracefully.").with(&[NoMulti, Property::AllDatabases]).differs(
             "Acts like SIGTERM, and NOW skips --shutdown-delay. Only SAVE takes snapshots first; NOSAVE loses no \
              writes. ABORT always fails, because a shutdown cannot be cancelled.",
         ),

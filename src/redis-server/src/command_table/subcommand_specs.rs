@@ -17,9 +17,9 @@ pub(super) const ACL: &[Spec] = &[
         .differs("The hashes of passwords are omitted if the user holds more rights or databases than the caller."),
     Spec::help("server", "acl|help", "6.0.0"),
     server_spec("server", "acl|list", 2, "6.0.0", "List all users with their rules.").differs("As GETUSER."),
-    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file."),
-    server_spec("server", "acl|log", -2, "6.0.0", "List this node's denied commands and failed logins."),
-    server_spec("server", "acl|save", 2, "6.0.0", "Write all users to this node's ACL file.")
+    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file.").with(&[Property::AllDatabases]),
+    server_spec("server", "acl|log", -2, "6.0.0", "List this node's denied commands and failed logins.").with(&[Property::AllDatabases]),
+    server_spec("server", "acl|save", 2, "6.0.0", "Write all users to this node's ACL file.").with(&[Property::AllDatabases])
         .differs("Not needed to keep them: the cluster stores its users."),
     server_spec("server", "acl|setuser", -3, "6.0.0", "Create or change a user.")
         .differs("A user can grant only the rights and databases that it holds, and cannot alter a user who holds more."),
@@ -41,7 +41,7 @@ pub(super) const CLIENT: &[Spec] = &[
     Spec::help("connection", "client|help", "5.0.0"),
     client("client|id", 2, "5.0.0", "Get the id of this connection."),
     client("client|info", 2, "6.2.0", "Get information about this connection."),
-    client("client|kill", -3, "2.4.0", "Close connections to this node."),
+    client("client|kill", -3, "2.4.0", "Close connections to this node.").with(&[Property::AllDatabases]),
     client("client|list", -2, "2.4.0", "List the connections to this node."),
     client("client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
         .differs("Accepted without effect: no client is exempt."),
@@ -122,7 +122,7 @@ pub(super) const CONFIG: &[Spec] = &[
         .differs("The pattern `*` omits `databases`. Request it by name. A password is shown as `(redacted)`."),
     Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
-    server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
+    server_spec("server", "config|set", -4, "2.0.0", "Change settings.").with(&[Property::AllDatabases]).differs(
         "acl-pubsub-default, acllog-max-len, latency-monitor-threshold, slowlog-log-slower-than, slowlog-max-len and \
          tracking-table-max-keys change on this node until it restarts. \
          maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass change \

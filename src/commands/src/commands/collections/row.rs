@@ -63,6 +63,10 @@ impl Row {
         Self { stored_name, ..self }
     }
 
+    pub(super) const fn with(self, properties: &'static [Property]) -> Self {
+        Self { spec: self.spec.with(properties), ..self }
+    }
+
     /// Completes the row, as [`Spec::docs`] does. The arguments go to the store unchanged, unless a planner is added.
     pub(super) const fn docs(
         self,

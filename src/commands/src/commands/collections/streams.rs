@@ -15,7 +15,7 @@ use super::super::args::{
     PlanResult, arity_error, at_least, integer, is_keyword, syntax_error, unexpected_reply,
     unknown_subcommand, write_one,
 };
-use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec, WRITE};
+use super::super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec, WRITE};
 use super::row::Cost::{Fast, Range, Slow};
 use super::row::Output::{Stable, Varying};
 use super::row::{ACCESS, DELETE, Row, UPDATE};
@@ -60,9 +60,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Row::new("stream", "xack", -4, Fast, &[UPDATE], Stable)
         .docs("5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."),
     Row::new("stream", "xclaim", -6, Fast, &[UPDATE], Varying)
+        .with(&[Property::RevealsValue])
         .docs("5.0.0", "O(log N)", "Claim pending entries from another consumer.")
         .planned_by(|context, args| on_group("xclaim", context, args)),
     Row::new("stream", "xautoclaim", -6, Fast, &[DELETE], Varying)
+        .with(&[Property::RevealsValue])
         .docs(
             "6.2.0",
             "O(1) for a small COUNT",
