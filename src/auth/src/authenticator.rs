@@ -18,7 +18,7 @@ use quorate_common::rate_limit::RateLimiter;
 use tokio::sync::watch;
 
 use crate::acl_log::AclLog;
-use crate::caller::{Basis, Caller, Denied, SignIn};
+use crate::caller::{Basis, Caller, Denied, SignIn, is_among};
 use crate::limits::USERS_UNCONFIRMED_MAX;
 use crate::login_limiter::Limiter;
 use crate::metrics::{AuthMetrics, GuardedProtocol};
@@ -63,6 +63,8 @@ pub struct AuthenticatorOptions {
     pub log_max_len: usize,
     /// Whether failed attempts never lock an address out (`--auth-lockout no`).
     pub allows_guessing: bool,
+    /// The setting `disabled-commands`.
+    pub disabled_commands: Vec<String>,
 }
 
 /// The users that this node knows.
@@ -76,6 +78,7 @@ struct KnownUsers {
     ids: BTreeMap<String, u64>,
     /// What a client relies on that signs in as `default`.
     default_basis: Basis,
+    disabled_commands: Arc<[String]>,
 }
 
 /// Authenticates clients. Shared by all client listeners.
@@ -103,7 +106,8 @@ impl Authenticator {
     /// Creates an authenticator that knows no registry yet.
     pub fn new(options: AuthenticatorOptions) -> Self {
         let (by_id, ids) = Default::default();
-        let known = KnownUsers { version: 0, generation: 0, by_id, ids, default_basis: Basis::Registry };
+        let (default_basis, disabled_commands) = (Basis::Registry, options.disabled_commands.into());
+        let known = KnownUsers { version: 0, generation: 0, by_id, ids, default_basis, disabled_commands };
         let authenticator = Self {
             root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
             requires_passwords: options.requires_passwords,
@@ -167,7 +171,15 @@ impl Authenticator {
         let ids = users.iter().map(|user| (user.name().to_owned(), user.id())).collect();
         let by_id = users.into_iter().map(|user| (user.id(), Arc::new(user))).collect();
         let generation = self.known.load().generation + 1;
-        self.known.store(Arc::new(KnownUsers { version, generation, by_id, ids, default_basis }));
+        let disabled_commands = self.known.load().disabled_commands.clone();
+        self.known.store(Arc::new(KnownUsers {
+            version,
+            generation,
+            by_id,
+            ids,
+            default_basis,
+            disabled_commands,
+        }));
         self.generation.store(generation, Release);
     }
 
@@ -299,6 +311,11 @@ impl Authenticator {
         self.has_all_channels.store(has_all_channels, Relaxed);
     }
 
+    /// Like [`Caller::is_disabled`], for a client that has not signed in.
+    pub fn is_disabled(&self, command: &[u8]) -> bool {
+        is_among(&self.known.load().disabled_commands, command)
+    }
+
     /// Returns the ACL log.
     pub fn log(&self) -> &AclLog {
         &self.log
@@ -352,6 +369,7 @@ impl KnownUsers {
     }
 
     fn sign_in(&self, user: &Arc<User>, basis: Basis) -> Caller {
-        Caller(Arc::new(SignIn { user: user.clone(), generation: self.generation, basis }))
+        let disabled_commands = self.disabled_commands.clone();
+        Caller(Arc::new(SignIn { user: user.clone(), generation: self.generation, basis, disabled_commands }))
     }
 }

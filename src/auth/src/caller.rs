@@ -78,6 +78,8 @@ pub(crate) struct SignIn {
     /// The authenticator's generation at that time.
     pub(crate) generation: u64,
     pub(crate) basis: Basis,
+    /// The commands that no user may run on this node.
+    pub(crate) disabled_commands: Arc<[String]>,
 }
 
 /// What a sign-in relies on.
@@ -104,7 +106,19 @@ impl Deref for Caller {
 impl Caller {
     /// Returns a caller that stays valid whatever the registry says, for commands that the node itself issues.
     pub fn unchecked(user: User) -> Self {
-        Self(Arc::new(SignIn { user: Arc::new(user), generation: 0, basis: Basis::Root }))
+        let (user, disabled_commands) = (Arc::new(user), Arc::default());
+        Self(Arc::new(SignIn { user, generation: 0, basis: Basis::Root, disabled_commands }))
+    }
+
+    /// Returns whether the caller's commands need no check: its user is unrestricted, and none is disabled.
+    #[inline]
+    pub fn may_run_anything(&self) -> bool {
+        self.is_unrestricted() && self.0.disabled_commands.is_empty()
+    }
+
+    /// Returns whether `--disabled-commands` names a command.
+    pub fn is_disabled(&self, command: &[u8]) -> bool {
+        is_among(&self.0.disabled_commands, command)
     }
 
     /// Checks that the caller has a right.
@@ -140,7 +154,7 @@ impl Caller {
     /// As in Redis, a write that reveals the old value also needs to read the key.
     pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
         let name = match command {
-            _ if self.is_unrestricted() => return Ok(()),
+            _ if self.may_run_anything() => return Ok(()),
             Command::Branch(_) => {
                 for (key, _) in command.compared() {
                     self.check_key("get", KeyAccess::READ, key)?;
@@ -154,6 +168,7 @@ impl Caller {
             Command::Append(_) => "append",
             Command::Touch(_) => "expire",
             Command::Persist(_) => "persist",
+            _ if self.is_unrestricted() => return Ok(()),
             _ => return Err(Denied::Forbidden("this operation needs a user without restrictions".into())),
         };
         for (key, access) in command.own_keys() {
@@ -168,12 +183,19 @@ impl Caller {
     }
 
     fn check(&self, name: &str, keys: &str, allows_keys: impl Fn(&Selector) -> bool) -> Result<(), Denied> {
+        require(!self.is_disabled(name.as_bytes()), || {
+            format!("`{name}` is disabled on this node (--disabled-commands)")
+        })?;
         let is_allowed = self.is_unrestricted()
             || command_info::by_name(name).is_some_and(|command| {
                 self.any_selector(|selector| selector.allows_command(command, None) && allows_keys(selector))
             });
         require(is_allowed, || format!("this user may not run `{name}` on {keys}"))
     }
+}
+
+pub(crate) fn is_among(names: &[String], command: &[u8]) -> bool {
+    names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(command))
 }
 
 fn require(is_allowed: bool, reason: impl FnOnce() -> String) -> Result<(), Denied> {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use quorate_commands::command_info::{self, CATEGORIES, CommandInfo};
+use quorate_commands::commands::unsupported::{EMPTY_CATEGORIES, is_newer_command};
 use serde::{Deserialize, Serialize};
 
 use crate::rule_error::RuleProblem;
@@ -60,8 +61,9 @@ impl CommandRules {
             commands.all(|command| self.allows(command, None) == is_allowed)
         };
         let is_redundant = match &target {
-            // A later version may add a command to the category.
+            // A later version may add the command, or add one to the category.
             Target::Category(_) => false,
+            Target::Command(name) if is_newer_command(name) => false,
             Target::Command(name) | Target::FirstArgument(name, _) => is_in_effect(name),
         };
         if !is_redundant {
@@ -74,10 +76,10 @@ impl CommandRules {
 impl Target {
     fn parse(text: &str, is_allowed: bool) -> Result<Self, RuleProblem> {
         if let Some(category) = text.strip_prefix('@') {
-            let is_known = CATEGORIES.contains(&category);
+            let is_known = CATEGORIES.contains(&category) || EMPTY_CATEGORIES.contains(&category);
             return is_known.then(|| Self::Category(category.to_owned())).ok_or(RuleProblem::UnknownCommand);
         }
-        if command_info::by_name(text).is_some() {
+        if command_info::by_name(text).is_some() || is_newer_command(text) {
             return Ok(Self::Command(text.to_owned()));
         }
         let (name, argument) = text.rsplit_once('|').ok_or(RuleProblem::UnknownCommand)?;

@@ -12,6 +12,8 @@ use quorate_cli_base::api_client::unusable_tls_files;
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output, warn};
 use quorate_cli_base::text_format::Table;
+use quorate_commands::command_info;
+use quorate_commands::commands::unsupported::is_newer_command;
 use quorate_common::config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
 use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
@@ -79,7 +81,13 @@ impl Sources {
             if is_given("id") { Ok(None) } else { quorate_node::stored_node(&settings.node.data_dir) };
         let stored = stored.map_err(|error| invalid_config(format!("{error:#}")))?;
         node_defaults::apply(&mut settings.node, is_given, stored).map_err(invalid_config)?;
-        match problems(&settings.node).as_slice() {
+        let mut found = problems(&settings.node);
+        for name in settings.node.disabled_commands.iter().filter(|name| !is_command(name)) {
+            found.push(format!(
+                "`{name}` cannot be disabled, because it is not the name of a command; correct it"
+            ));
+        }
+        match found.as_slice() {
             [] => Ok((settings, given)),
             found => Err(invalid_config(found.join("; "))),
         }
@@ -98,6 +106,10 @@ impl Sources {
         }
         Ok((settings, all))
     }
+}
+
+fn is_command(name: &str) -> bool {
+    !name.contains('|') && (command_info::by_name(name).is_some() || is_newer_command(name))
 }
 
 /// Returns a warning for each environment variable that looks like a misspelt setting.

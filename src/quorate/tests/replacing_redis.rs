@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -22,6 +22,8 @@ struct RedisServer {
     child: Child,
     log: mpsc::Receiver<String>,
     resp: SocketAddr,
+    /// `None` if the node has no HTTP listener.
+    http: Option<SocketAddr>,
 }
 
 fn command(dir: &Path, flags: &str) -> Command {
@@ -39,10 +41,19 @@ impl RedisServer {
         let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
         let (sender, log) = mpsc::channel();
         std::thread::spawn(move || lines.for_each(|line| drop(sender.send(line))));
-        let mut server = Self { child, log, resp: ([0, 0, 0, 0], 0).into() };
+        let mut server = Self { child, log, resp: ([0, 0, 0, 0], 0).into(), http: None };
         let line: Value = serde_json::from_str(&server.wait_for_log("serving the Redis protocol")).unwrap();
         server.resp = line["fields"]["resp"].as_str().unwrap().parse().unwrap();
+        let line: Value = serde_json::from_str(&server.wait_for_log(r#""starting""#)).unwrap();
+        server.http = line["fields"]["http"].as_str().and_then(|address| address.parse().ok());
         server
+    }
+
+    /// Sends a method and a path, and returns the whole response.
+    fn http(&self, request: &str) -> String {
+        let mut stream = TcpStream::connect(self.http.unwrap()).unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+        std::io::read_to_string(stream).unwrap()
     }
 
     fn wait_for_log(&self, text: &str) -> String {
@@ -67,6 +78,21 @@ impl Drop for RedisServer {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Returns the log of a node that must not start.
+fn refusal(mut command: Command) -> String {
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut log = String::new();
+    for line in lines {
+        if line.contains("ready to accept requests") {
+            child.kill().unwrap();
+        }
+        log += &line;
+    }
+    assert!(child.wait().unwrap().code().is_some_and(|code| code != 0), "the node has started: {log}");
+    log
 }
 
 fn dump(name: &str) -> Vec<u8> {
@@ -106,6 +132,28 @@ async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
     let server = RedisServer::start(command(dir.path(), &format!("{flags} --maxmemory-policy allkeys-lru")));
     assert!(server.wait_for_log("only seeds a new cluster").contains("maxmemory-policy"));
     UnixStream::connect(&socket).unwrap();
+}
+
+#[tokio::test]
+async fn disabled_commands_are_unknown_everywhere_and_rules_may_name_newer_ones() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let conf = "rename-command KEYS \"\"\nrename-command flushdb ''\nrename-command Append ''\nrename-command DEL ''\n\
+        user app on >pw ~* +@all -arcount +@json -JSON.SET -cluster|slot-stats";
+    fs::write(dir.path().join("redis.conf"), conf).unwrap();
+    let server = RedisServer::start(command(dir.path(), "redis.conf"));
+    let mut redis = server.ready().await;
+    assert_eq!(redis.call("keys *").await, "-ERR unknown command 'keys', with args beginning with: '*'");
+    assert!(redis.call("CACHE.ONCE id APPEND k v").await.starts_with("-ERR unknown command 'APPEND'"));
+    assert!(redis.call("EVAL return(redis.call('KEYS','*')) 0").await.contains("Unknown Redis command"));
+    assert!(redis.call_args(&["CACHE.INVALIDATE", "PREFIX", ""]).await.starts_with("-NOPERM "));
+    assert_eq!(redis.call("SET k v").await, "+OK");
+    assert!(server.http("DELETE /v1/kv/default/k").contains("`del` is disabled"));
+    assert!(server.http("GET /v1/kv/default/k").contains(" 200 "));
+    assert!(redis.call("ACL LIST").await.contains("+@all -arcount +@json -json.set -cluster|slot-stats"));
+    assert!(redis.call("ACL SETUSER app -flushal").await.contains("Unknown command"));
+
+    fs::write(dir.path().join("redis.conf"), "rename-command FLUSHAL ''").unwrap();
+    assert!(refusal(command(dir.path(), "redis.conf")).contains("`flushal` cannot be disabled"));
 }
 
 #[tokio::test]
@@ -195,12 +243,8 @@ fn node_does_not_start_without_all_of_the_data() {
     ] {
         let dir = quorate_test_dir::tempdir().unwrap();
         fs::write(dir.path().join(file), content).unwrap();
-        let output = command(dir.path(), "").output().unwrap();
-        let log = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            !output.status.success() && log.contains(reason) && log.contains("--import-files none"),
-            "{log}"
-        );
+        let log = refusal(command(dir.path(), ""));
+        assert!(log.contains(reason) && log.contains("--import-files none"), "{log}");
         assert!(!dir.path().join("node.json").exists());
     }
 }

@@ -6,7 +6,6 @@ use quorate_commands::commands::unsupported;
 use quorate_commands::errors;
 use quorate_commands::plan::{Applied, Context, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
-use quorate_commands::protocol::parse::Frame;
 use quorate_common::Few;
 use quorate_common::error::{Error, Result};
 use quorate_node::{ReadOk, WriteOk};
@@ -54,8 +53,10 @@ pub(crate) fn write_reply(
     errors::to_reply(&Error { outcome: Some(outcome), ..error.clone() })
 }
 
+pub(crate) const UNKNOWN_IN_SCRIPT: &str = "Unknown Redis command called from script";
+
 /// Returns Redis's error for an unknown command (`rejectCommandFormat` in `server.c`).
-pub(crate) fn unknown_command(frame: &Frame) -> Value {
+pub(crate) fn unknown_command(frame: &[bytes::Bytes]) -> Value {
     let mut arguments = String::new();
     for argument in &frame[1..] {
         if arguments.len() >= QUOTED_BYTES_MAX {
@@ -119,12 +120,11 @@ mod tests {
     #[test]
     fn unknown_command_error_quotes_truncated_arguments() {
         let arg = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
-        let Value::Error(text) =
-            unknown_command(&vec![arg("nosuch"), arg("a"), arg(&"b".repeat(200)), arg("c")])
+        let Value::Error(text) = unknown_command(&[arg("nosuch"), arg("a"), arg(&"b".repeat(200)), arg("c")])
         else {
             panic!("expected an error")
         };
-        let Value::Error(unsupported) = unknown_command(&vec![arg("SwapDb")]) else {
+        let Value::Error(unsupported) = unknown_command(&[arg("SwapDb")]) else {
             panic!("expected an error")
         };
         assert!(unsupported.contains("databases"), "{unsupported}");

@@ -76,6 +76,10 @@ pub(super) const DIRECTIVES: &[Row] = &[
     mapped("protected-mode", "protected-mode", keyword),
     mapped("requirepass", "requirepass", text),
     combined("user", "`acl-users`"),
+    combined(
+        "rename-command",
+        "`disabled-commands`, if the new name is empty. Any other name stops the start",
+    ),
     combined("aclfile", "`acl-file`"),
     mapped("acl-pubsub-default", "acl-pubsub-default", keyword),
     mapped("acllog-max-len", "acllog-max-len", keyword),
@@ -215,12 +219,6 @@ pub(super) const DIRECTIVES: &[Row] = &[
         "form the cluster with QUORATE_ID and QUORATE_SEEDS, and serve Redis Cluster clients with QUORATE_RESP_CLUSTER",
     ),
     refused("loadmodule", &[], "Quorate has no modules; keep the data that needs one in Redis"),
-    refused(
-        "rename-command",
-        &[],
-        "deny the command with an ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`, and allow it to \
-         another user if needed",
-    ),
     refused(
         "unixsocketgroup",
         &[""],

@@ -47,7 +47,13 @@ pub(super) fn translate(directives: &[Directive]) -> Result<Translation, String>
             problems.push(format!("{}: {reason}", directive.describe()));
         }
     }
-    let rules = [Translator::address, Translator::paths, Translator::import_files, Translator::users];
+    let rules = [
+        Translator::address,
+        Translator::paths,
+        Translator::import_files,
+        Translator::users,
+        Translator::disabled_commands,
+    ];
     problems.extend(rules.into_iter().filter_map(|rule| rule(&mut translator).err()));
     if problems.is_empty() { Ok(translator.translation) } else { Err(problems.join("\n")) }
 }
@@ -65,7 +71,7 @@ impl<'a> Translator<'a> {
                 self.set(setting, convert(value)?, Some(directive));
             }
             Outcome::Mapped(Mapping::Combined(_)) => {
-                let takes_list = ["bind", "user"].contains(&directive.name.as_str());
+                let takes_list = ["bind", "rename-command", "user"].contains(&directive.name.as_str());
                 if directive.arguments.is_empty() || directive.arguments.len() > 1 && !takes_list {
                     return Err(wrong_count(directive));
                 }
@@ -241,6 +247,23 @@ impl<'a> Translator<'a> {
         };
         let directive = names.into_iter().chain(["appendonly"]).find_map(|name| self.last(name));
         self.set("import-files", Some(files), directive);
+        Ok(())
+    }
+
+    fn disabled_commands(&mut self) -> Result<(), String> {
+        let mut names = Vec::new();
+        for directive in self.all("rename-command") {
+            match &directive.arguments[..] {
+                [name, new_name] if new_name.is_empty() => names.push(name.as_str()),
+                _ => {
+                    let reason = "a command cannot get another name; disable it with the name \"\", or deny it with an \
+                        ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`, and allow it to another user";
+                    return Err(format!("{}: {reason}", directive.describe()));
+                }
+            }
+        }
+        let names = Some(names.join(",")).filter(|names| !names.is_empty());
+        self.set("disabled-commands", names, self.last("rename-command"));
         Ok(())
     }
 

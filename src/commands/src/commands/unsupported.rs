@@ -17,6 +17,28 @@ pub fn reason(name: &[u8]) -> Option<&'static str> {
     UNSUPPORTED.iter().find(|family| family.commands.iter().any(&is_named)).map(|family| family.reason)
 }
 
+/// The commands and subcommands of Redis 8.8 and Valkey 9.1 that have no [metadata](crate::command_info).
+const NEWER_COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
+    armset arnext arop arring arscan arseek arset client|capa client|import-source clusterscan \
+    cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration \
+    cluster|slot-stats cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset digest \
+    hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop increx script|show sflush trimslots vadd \
+    vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset xidmprecord xnack";
+/// The prefixes of the commands of the modules that Redis 8 includes.
+const MODULE_PREFIXES: [&str; 10] =
+    ["bf.", "cf.", "cms.", "ft.", "_ft.", "json.", "tdigest.", "timeseries.", "topk.", "ts."];
+
+/// The ACL categories of Redis 8 in which Quorate has no command.
+pub const EMPTY_CATEGORIES: [&str; 9] =
+    ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+
+/// Returns whether a lower-case name is that of a command or subcommand of Redis or Valkey of which Quorate knows
+/// nothing else. A configuration may name it, which has no effect.
+pub fn is_newer_command(name: &str) -> bool {
+    NEWER_COMMANDS.split_whitespace().any(|newer| newer == name)
+        || MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// All families of unsupported commands.
 pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     UnsupportedFamily {

@@ -118,6 +118,8 @@ pub struct Config {
     pub acl_users: Option<Secret>,
     /// Whether a new user may use all channels, rather than none.
     pub acl_pubsub_default: bool,
+    /// The commands that no user may run on this node, in lower case.
+    pub disabled_commands: Vec<String>,
     /// Whether an address that tries many different passwords is locked out for a while.
     pub auth_lockout: bool,
     /// The number of entries that `ACL LOG` keeps.
@@ -231,6 +233,7 @@ impl Default for Config {
             acl_file: None,
             acl_users: None,
             acl_pubsub_default: false,
+            disabled_commands: Vec::new(),
             auth_lockout: true,
             acllog_max_len: 128,
             protected_mode: false,

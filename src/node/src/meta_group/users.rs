@@ -84,6 +84,7 @@ impl UserSettings {
             has_all_channels,
             log_max_len: config.acllog_max_len,
             allows_guessing: !config.auth_lockout,
+            disabled_commands: config.disabled_commands.clone(),
         };
         Ok(Self { options, seeds })
     }

@@ -21,7 +21,7 @@ use crate::classify::is_slow_to_plan;
 use crate::client_registry::RespClient;
 use crate::command_table::{self, CommandEntry, CommandKind, ServerCommand};
 use crate::pubsub::is_sentinel_channel;
-use crate::reply::unknown_subcommand;
+use crate::reply::{UNKNOWN_IN_SCRIPT, unknown_command, unknown_subcommand};
 use crate::session::Session;
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -29,6 +29,7 @@ const WRONG_PASS: &str = "WRONGPASS invalid username-password pair or user is di
 const NO_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
 const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
+const NO_FLUSH: &str = "NOPERM the empty prefix would empty the database, and FLUSHDB is disabled";
 const RESERVED_CHANNEL: &str = "NOPERM this channel is reserved for Sentinel events";
 const PROTECTED: &str = "Quorate is running in protected mode, and the user `default` has no password, so it accepts only \
     clients on the same machine. Set a password with requirepass, or start the node with protected-mode no";
@@ -122,12 +123,34 @@ impl Guard<'_> {
             return Err(Value::Error(RESERVED_CHANNEL.to_owned()));
         }
         match self.caller {
-            Ok(caller) if caller.is_unrestricted() => Ok(()),
-            _ => self.check_restricted(entry.spec, context, args),
+            Ok(caller) if caller.may_run_anything() => Ok(()),
+            _ => self
+                .check_enabled(entry.spec, args)
+                .and_then(|()| self.check_restricted(entry.spec, context, args)),
+        }
+    }
+
+    /// Refuses a command of `--disabled-commands` as Redis refuses one that is renamed.
+    fn check_enabled(self, spec: &Spec, args: &[Bytes]) -> Result<(), Value> {
+        let is_disabled = |name: &[u8]| match self.caller {
+            Ok(caller) => caller.is_disabled(name),
+            Err(_) => self.authenticator.is_disabled(name),
+        };
+        if rules::is_flush(args) && is_disabled(b"flushdb") {
+            return Err(Value::Error(NO_FLUSH.to_owned()));
+        }
+        let mut calls = [args].into_iter().chain(rules::wrapped(spec.name, &args[1..]));
+        match calls.find(|call| call.first().is_some_and(|name| is_disabled(name))) {
+            None => Ok(()),
+            Some(_) if self.client.is_none() => Err(Value::err(UNKNOWN_IN_SCRIPT)),
+            Some(call) => Err(unknown_command(call)),
         }
     }
 
     fn check_restricted(self, spec: &'static Spec, context: &Context, args: &[Bytes]) -> Result<(), Value> {
+        if self.caller.as_ref().is_ok_and(|caller| caller.is_unrestricted()) {
+            return Ok(());
+        }
         let call = Invocation::new(args, context.namespace);
         let caller = match self.caller {
             Ok(caller) => caller,

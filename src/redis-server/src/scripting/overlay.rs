@@ -462,7 +462,7 @@ impl Overlay {
 
     fn admit(&self, args: &[Bytes]) -> Result<&'static CommandEntry, Value> {
         let entry = command_table::find(&args[0]);
-        let unknown = || Value::err("Unknown Redis command called from script");
+        let unknown = || Value::err(crate::reply::UNKNOWN_IN_SCRIPT);
         let entry = entry.ok_or_else(unknown)?;
         let resolved = match (entry.spec.resolve(&args[1..]), entry.kind) {
             (Some(resolved), _) => resolved,

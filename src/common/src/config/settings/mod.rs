@@ -193,6 +193,7 @@ pub const SETTINGS: &[Setting] = &[
     security::ACL_FILE,
     security::ACL_USERS,
     security::ACL_PUBSUB_DEFAULT,
+    security::DISABLED_COMMANDS,
     security::AUTH_LOCKOUT,
     security::ACLLOG_MAX_LEN,
     security::PROTECTED_MODE,

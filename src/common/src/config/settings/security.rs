@@ -115,6 +115,16 @@ pub(super) const ACL_PUBSUB_DEFAULT: Setting = Setting {
     help: "Channels of a user that is created or reset through this node",
     apply: |s, t| assign(&mut s.node.acl_pubsub_default, all_channels(t)),
 };
+pub(super) const DISABLED_COMMANDS: Setting = Setting {
+    name: "disabled-commands",
+    value: "COMMAND,…",
+    default: None,
+    help: "Redis commands that no user may run on this node, not even in a script or as an HTTP request",
+    apply: |s, t| {
+        let names = t.split(',').map(str::trim).filter(|name| !name.is_empty());
+        assign(&mut s.node.disabled_commands, Ok(names.map(str::to_ascii_lowercase).collect()))
+    },
+};
 pub(super) const AUTH_LOCKOUT: Setting = Setting {
     name: "auth-lockout",
     value: "yes|no",
