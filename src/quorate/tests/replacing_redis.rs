@@ -195,6 +195,27 @@ async fn append_only_directory_is_replayed_without_credentials_or_early_expiry()
 }
 
 #[tokio::test]
+async fn commands_that_alternate_between_databases_share_their_syncs_and_keep_their_order() {
+    const ROUNDS: u64 = 500;
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let commands = format!(
+        "SELECT 1; SET gone 1; SELECT 0; FLUSHALL; {}SELECT 0; MOVE n 2; SELECT 2; INCR n; SELECT 0; INCR n",
+        "SELECT 0; INCR n; SELECT 1; INCR n; ".repeat(ROUNDS as usize)
+    );
+    fs::write(dir.path().join("appendonly.aof"), commands.split("; ").flat_map(request).collect::<Vec<_>>())
+        .unwrap();
+    let server = RedisServer::start(command(dir.path(), "--appendonly yes"));
+    let line: Value = serde_json::from_str(&server.wait_for_log("imported the data of Redis")).unwrap();
+    assert!(line["fields"]["log_syncs"].as_u64().unwrap() < ROUNDS / 4, "{line}");
+    let mut redis = server.ready().await;
+    for (database, expected) in [(0, 1), (1, ROUNDS), (2, ROUNDS + 1)] {
+        redis.call(&format!("SELECT {database}")).await;
+        assert_eq!(redis.call("INCRBY n 0").await, format!(":{expected}"));
+        assert_eq!(redis.call("DBSIZE").await, ":1");
+    }
+}
+
+#[tokio::test]
 async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
     let dir = quorate_test_dir::tempdir().unwrap();
     write_append_only_dir(dir.path(), &dump("regular_set"), &request("INCR n"));

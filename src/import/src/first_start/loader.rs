@@ -1,5 +1,6 @@
 //! Loads dumps and append-only files into a node of this process. It calls the node directly, so it needs no credentials.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -7,12 +8,15 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use quorate_auth::{Caller, User};
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::{Key, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::progress::Counter;
 use quorate_cluster::ClusterNode;
+use quorate_commands::commands;
+use quorate_commands::commands::spec::{KeyPositions, Property};
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::config::Config;
 use quorate_node::{JsonCommands, RedisCommands as _};
@@ -42,9 +46,13 @@ pub(super) struct Loader<'a> {
     has_commands: bool,
     has_field_deadlines: bool,
     keys: Vec<CopiedKey>,
-    /// The database of `commands`.
+    /// The selected database.
     database: Bytes,
-    commands: Vec<Frame>,
+    /// The queued commands of each database. The databases are independent, so their commands run concurrently.
+    commands: BTreeMap<Bytes, Vec<Frame>>,
+    /// Whether a queued command may depend on another database. All of them are then for the selected one.
+    spans_databases: bool,
+    queued_commands: usize,
     /// The size of `keys` and `commands`.
     queued_bytes: usize,
     /// The size at which they are written.
@@ -60,7 +68,9 @@ impl<'a> Loader<'a> {
             has_field_deadlines: false,
             keys: Vec::new(),
             database: "0".into(),
-            commands: Vec::new(),
+            commands: BTreeMap::new(),
+            spans_databases: false,
+            queued_commands: 0,
             queued_bytes: 0,
             batch_bytes: node.config().memory_plan().recovery_batch_bytes as usize,
         }
@@ -236,39 +246,51 @@ impl<'a> Loader<'a> {
     }
 
     async fn select(&mut self, database: Bytes) -> Result<(), Failure> {
-        if database != self.database {
+        if self.spans_databases && database != self.database {
             self.flush().await?;
-            self.database = database;
         }
+        self.database = database;
         Ok(())
     }
 
     async fn queue(&mut self, command: Frame) -> Result<(), Failure> {
+        if !self.spans_databases && may_span_databases(&command) {
+            if self.commands.keys().any(|database| *database != self.database) {
+                self.flush().await?;
+            }
+            self.spans_databases = true;
+        }
         self.queued_bytes += command.iter().map(Bytes::len).sum::<usize>();
-        self.commands.push(command);
+        self.queued_commands += 1;
+        self.commands.entry(self.database.clone()).or_default().push(command);
         self.flush_if_full().await
     }
 
     async fn flush_if_full(&mut self) -> Result<(), Failure> {
-        if self.queued_bytes >= self.batch_bytes || self.commands.len() >= FIRST_START_BATCH_COMMANDS {
+        if self.queued_bytes >= self.batch_bytes || self.queued_commands >= FIRST_START_BATCH_COMMANDS {
             self.flush().await?;
         }
         Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), Failure> {
-        self.queued_bytes = 0;
+        (self.queued_bytes, self.queued_commands, self.spans_databases) = (0, 0, false);
         let (keys, commands) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.commands));
         self.node.import(keys, true, Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
-        self.execute(commands).await.map(drop)
+        let batches = commands.into_iter().map(|(database, commands)| self.execute_in(database, commands));
+        try_join_all(batches).await.map(drop)
     }
 
     /// Executes commands in the selected database at once, and returns their results. Strings are in base64.
-    async fn execute(&self, mut commands: Vec<Frame>) -> Result<Vec<Value>, Failure> {
+    async fn execute(&self, commands: Vec<Frame>) -> Result<Vec<Value>, Failure> {
+        self.execute_in(self.database.clone(), commands).await
+    }
+
+    async fn execute_in(&self, database: Bytes, mut commands: Vec<Frame>) -> Result<Vec<Value>, Failure> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        commands.insert(0, vec!["SELECT".into(), self.database.clone()]);
+        commands.insert(0, vec!["SELECT".into(), database]);
         let names: Vec<Bytes> = commands.iter().map(|command| command[0].clone()).collect();
         let request = JsonCommands {
             caller: Caller::unchecked(User::open_default()),
@@ -292,6 +314,14 @@ impl<'a> Loader<'a> {
         }
         Ok(replies.iter_mut().skip(1).map(|reply| reply["result"].take()).collect())
     }
+}
+
+/// Returns whether a command may use more than the keys of the selected database, as `MOVE`, `FLUSHALL` and scripts do.
+fn may_span_databases(frame: &Frame) -> bool {
+    commands::find(&frame[0]).is_none_or(|command| {
+        command.spec.has(Property::WritesOtherDatabase)
+            || command.spec.resolve(&frame[1..]).is_none_or(|called| called.keys == KeyPositions::NONE)
+    })
 }
 
 /// Returns the original of the deadline in a reply, as an argument, or `None` if there is no shifted deadline.

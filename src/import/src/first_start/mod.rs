@@ -148,11 +148,13 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         ClusterNode::start(private, config.http).await.map_err(|error| failed(format!("{error:#}")))?;
     let loaded = load(&node, files, config.maxmemory_policy).await;
     let evicted_keys = node.storage().evicted_keys();
+    let log_syncs = node.storage().replicas.deps().log.stats().syncs;
     let stopped = node.shutdown_by(Instant::now() + FIRST_START_TIMEOUT).await;
     let (keys, bytes) = loaded?;
     stopped.map_err(failed)?;
     info!(
         keys,
+        log_syncs,
         took_ms = started.elapsed().as_millis() as u64,
         "imported the data of Redis; its files are not read again"
     );
