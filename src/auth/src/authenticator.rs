@@ -333,7 +333,7 @@ impl Authenticator {
 
     /// Returns whether any client may sign in as this user.
     fn is_open(&self, user: &User) -> bool {
-        !self.requires_passwords && user.is_enabled() && user.accepts_any_password()
+        !self.requires_passwords && user.is_open()
     }
 
     fn check_current(&self, caller: &Caller, now: Now) -> Result<(), Denied> {

@@ -129,6 +129,36 @@ impl UserRegistry {
         }
     }
 
+    /// Applies the differences between a node's `configured` users and the [fingerprints](User::fingerprint) that they
+    /// had at its `previous` start. Unless the node `is_alone`, a user changes only if it is still as it was then.
+    ///
+    /// The user `default` never loses its password, because the cause may be a missing variable.
+    pub fn reconfigure(&mut self, previous: &BTreeMap<String, String>, configured: &[User], is_alone: bool) {
+        self.is_seeded |= !configured.is_empty();
+        for user in configured {
+            let (stored, before) = (self.get(user.name()), previous.get(user.name()));
+            let is_default = user.name() == DEFAULT_USER;
+            let opens = is_default && user.is_open() && stored.is_some_and(|stored| !stored.is_open());
+            let closes = is_default && !user.is_open() && stored.is_none_or(User::is_open);
+            let has_changed = before != Some(&user.fingerprint());
+            let is_untouched = stored.map(User::fingerprint).as_ref() == before;
+            let applies = if is_alone { has_changed || closes } else { has_changed && is_untouched };
+            if applies && !opens && !self.agrees_with(user) {
+                let user = stored.map_or_else(|| user.clone(), |earlier| user.clone().succeeding(earlier));
+                self.users.insert(user.name().to_owned(), user);
+            }
+        }
+    }
+
+    /// Removes the users that a node's configuration has dropped, under the same conditions as [`Self::reconfigure`].
+    /// The user `default` stays.
+    pub fn remove_dropped(&mut self, dropped: &BTreeMap<String, String>, is_alone: bool) {
+        self.users.retain(|name, user| {
+            name == DEFAULT_USER
+                || !dropped.get(name).is_some_and(|before| is_alone || *before == user.fingerprint())
+        });
+    }
+
     /// Returns whether the registry has a user with the same name and rules. Namespaces are compared by name.
     pub fn agrees_with(&self, user: &User) -> bool {
         self.get(user.name()).is_some_and(|stored| stored.describe(true) == user.describe(true))

@@ -171,6 +171,12 @@ impl Selector {
         Ok(())
     }
 
+    pub(crate) fn renumber_namespaces(&mut self, namespace: &dyn Fn(&str) -> NamespaceId) {
+        if let Some(namespaces) = &mut self.namespaces {
+            *namespaces = namespaces.values().map(|name| (namespace(name), name.clone())).collect();
+        }
+    }
+
     /// Returns the number of rules that the selector stores.
     pub(crate) fn rule_count(&self) -> usize {
         1 + self.commands.len()

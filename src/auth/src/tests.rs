@@ -149,6 +149,22 @@ fn configuration_seeds_only_once() {
     assert!(registry.agrees_with(&default[0]), "a later password must not leave the cluster open");
 }
 
+#[test]
+fn node_of_a_cluster_replaces_only_its_own_previous_value() {
+    let [first, second, third] = ["on >1", "on >2", "on >3"].map(|rules| [user("a", rules)]);
+    let record = |users: &[User; 1]| [("a".to_owned(), users[0].fingerprint())].into();
+    let mut registry = registry(&first);
+    registry.reconfigure(&record(&first), &second, false);
+    assert!(registry.agrees_with(&second[0]), "the first node of a rolling restart applies the change");
+    for outdated in [&first, &third] {
+        registry.reconfigure(&record(&first), outdated, false);
+        registry.remove_dropped(&record(&first), false);
+        assert!(registry.agrees_with(&second[0]));
+    }
+    registry.remove_dropped(&record(&second), false);
+    assert!(registry.get("a").is_none());
+}
+
 fn at(ms: u64) -> Now {
     Now::at(ms, ms)
 }

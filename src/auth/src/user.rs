@@ -200,6 +200,15 @@ impl User {
         Ok(())
     }
 
+    /// Returns the same user, with the numbers that `namespace` gives the names in its `db=` rules.
+    pub fn with_namespaces(&self, namespace: &dyn Fn(&str) -> NamespaceId) -> Self {
+        let mut user = self.clone();
+        for selector in &mut user.selectors {
+            selector.renumber_namespaces(namespace);
+        }
+        user
+    }
+
     /// Takes the place of `earlier`, with its id and the properties that no rule expresses.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {
         let Self { id, created_ms, expires_ms, operations_per_second, .. } = *earlier;
@@ -234,6 +243,16 @@ impl User {
     /// Returns whether the user has the flag `nopass`.
     pub fn accepts_any_password(&self) -> bool {
         self.passwords.is_none()
+    }
+
+    /// Returns whether anyone can sign in as this user.
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_enabled && self.accepts_any_password()
+    }
+
+    /// Returns a hash of the user's rules and passwords.
+    pub fn fingerprint(&self) -> String {
+        Digest::of(self.describe(true).as_bytes()).to_hex()
     }
 
     /// Returns the hashes of the passwords.

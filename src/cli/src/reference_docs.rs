@@ -78,7 +78,7 @@ sources. The HTTP API has the same functions at `/v1/cluster/config`. Every othe
 | `maxmemory-policy` | `maxmemory-policy` |
 | `notify-keyspace-events` | `notify-keyspace-events` |
 
-The flags of the last two only seed a new cluster. The values are stored as the settings of the namespace `default`, which every namespace without its own inherits.
+A flag that has [changed since the last start](../operations/security.md#users-in-the-configuration) can replace such a value. The values of the last two are stored as the settings of the namespace `default`, which every namespace without its own inherits.
 
 A value is refused if a running node cannot honour it: `memory-max` must leave a quarter of itself and 256 MiB of the memory of the machine or
 container, and the connections must fit into the limit of open files. A node that was down, or joins later, uses as much of the value as it

@@ -12,6 +12,7 @@ mod admin_requests;
 mod backup;
 pub mod backup_repository;
 mod cluster_node;
+mod configured;
 mod control_plane;
 mod followers;
 mod health;

@@ -313,3 +313,5 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// The limit of that time. It is well below the request timeout, so that the paused writes still succeed.
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pause before a starting node tries again to apply the changes of its configuration.
+pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);

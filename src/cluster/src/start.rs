@@ -29,6 +29,7 @@ use raft_store::{CopyGate, SnapshotPreloads};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster_node::ClusterNode;
+use crate::configured;
 use crate::control_plane::ControlPlane;
 use crate::membership::own_address::announced;
 use crate::peer_server::PeerHandler;
@@ -177,7 +178,12 @@ impl ControlPlane {
             self.sentinel.clone().publish_switches(self.node.resp_bridge().clone()),
         );
         self.spawn("cluster join", self.bootstrap.clone().bootstrap_or_join());
-        self.spawn("user registry", self.node.users().clone().confirm_users());
+        let node = self.node.clone();
+        self.spawn("user registry", async move {
+            // An old password must not work in the meantime, and none does until the users are confirmed.
+            configured::apply_changes(&node).await;
+            node.users().clone().confirm_users().await;
+        });
     }
 
     /// Starts a task that is essential to the node, and is aborted when the node stops.

@@ -129,9 +129,51 @@ async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
 
     // The killed process leaves its socket behind.
     drop(server);
-    let server = RedisServer::start(command(dir.path(), &format!("{flags} --maxmemory-policy allkeys-lru")));
-    assert!(server.wait_for_log("only seeds a new cluster").contains("maxmemory-policy"));
+    let server = RedisServer::start(command(dir.path(), flags));
+    server.ready().await;
     UnixStream::connect(&socket).unwrap();
+}
+
+#[tokio::test]
+async fn restart_applies_what_has_changed_in_the_configuration_and_removes_no_password() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    // Each start has its flags, and commands with the beginnings of their replies.
+    let starts: [(&str, &[(&str, &str)]); 6] = [
+        ("", &[("ACL SETUSER default -keys", "+OK"), ("CONFIG SET maxclients 77", "+OK")]),
+        (
+            "--requirepass one --user a on >a1 --user b on >b1",
+            &[
+                ("PING", "-NOAUTH"),
+                ("AUTH b b1", "+OK"),
+                ("AUTH one", "+OK"),
+                ("CONFIG GET maxclients", r#"["maxclients", "77""#),
+            ],
+        ),
+        (
+            "--requirepass two --user a on >a2 --maxmemory-policy allkeys-lru --maxclients 88",
+            &[
+                ("AUTH one", "-WRONGPASS"),
+                ("AUTH a a1", "-WRONGPASS"),
+                ("AUTH b b1", "-WRONGPASS"),
+                ("AUTH a a2", "+OK"),
+                ("AUTH two", "+OK"),
+                ("CONFIG GET maxmemory-policy", r#"["maxmemory-policy", "allkeys-lru""#),
+                ("CONFIG GET maxclients", r#"["maxclients", "88""#),
+                ("CONFIG SET requirepass online", "+OK"),
+            ],
+        ),
+        ("--requirepass two --user a on >a2", &[("AUTH two", "-WRONGPASS"), ("AUTH online", "+OK")]),
+        ("--user default on nopass", &[("PING", "-NOAUTH"), ("AUTH online", "+OK")]),
+        ("", &[("PING", "-NOAUTH"), ("AUTH online", "+OK")]),
+    ];
+    for (flags, commands) in starts {
+        let server = RedisServer::start(command(dir.path(), flags));
+        let mut redis = server.ready().await;
+        for (command, expected) in commands {
+            let reply = redis.call(command).await;
+            assert!(reply.starts_with(expected), "{flags}: {command}: {reply}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -12,8 +12,8 @@ addresses without TLS, protected mode, the eviction policy `noeviction`, and the
 Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of directives that precede all others.
 
 - `maxmemory 0` selects the default of `memory-max`, because a node always has a limit. The limit also covers the log's cache.
-- `maxmemory-policy`, `notify-keyspace-events`, `requirepass` and the users seed a new cluster. Change them later with
-  `CONFIG SET` and `ACL SETUSER`. A node logs a warning if its configuration differs from the cluster.
+- Changes by `CONFIG SET` and `ACL SETUSER` persist. A restart applies only the directives that have
+  [changed since the last start](../operations/security.md#users-in-the-configuration).
 - `bind` selects one address. Optional addresses such as `-::1` are left out, and so are `::1` and `::` beside an IPv4 address.
   Any other second address stops the start, and so does a `tls-port` beside a `port`.
 - With `tls-port`, the certificate also applies to the HTTP and peer ports, and a `tls-ca-cert-file` is required.

@@ -35,8 +35,12 @@ pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>
         }
     }
     info!(node = node.id(), "ready to accept requests");
-    warn_of_outdated_seeds(&node);
-    warn_without_password(&node).await;
+    // The changes of the configuration are applied by then.
+    while node.authenticator().awaits_first_confirmation() {
+        sleep(READY_POLL_INTERVAL).await;
+    }
+    warn_of_unused_settings(&node);
+    warn_without_password(&node);
     if let Some(banner) = banner {
         // The node keeps serving if stdout is closed.
         let _ = writeln!(std::io::stdout(), "{banner}");
@@ -54,14 +58,11 @@ pub(super) fn warn_unencrypted(config: &Config) {
 }
 
 /// Warns if other machines can connect without a password. The cluster's users decide that, and not the configuration.
-async fn warn_without_password(node: &ClusterNode) {
+fn warn_without_password(node: &ClusterNode) {
     let config = node.config();
     let mut open = config.unauthenticated_listeners();
     open.retain(|(flag, _)| *flag == "--http" || !config.protected_mode);
     let Some(addresses) = addresses(&open) else { return };
-    while node.authenticator().awaits_first_confirmation() {
-        sleep(READY_POLL_INTERVAL).await;
-    }
     if node.authenticator().anonymous(Now::at(clock::wall_ms(), clock::boot_ms())).is_ok() {
         warn!(
             addresses,
@@ -75,8 +76,8 @@ fn addresses(listeners: &[(&str, SocketAddr)]) -> Option<String> {
     (!addresses.is_empty()).then(|| addresses.join(", "))
 }
 
-/// Warns if a setting that only seeds a new cluster differs from the cluster's value, because changing it had no effect.
-fn warn_of_outdated_seeds(node: &ClusterNode) {
+/// Warns if the cluster has another value than the configuration, which then has no effect.
+fn warn_of_unused_settings(node: &ClusterNode) {
     let (config, namespaces) = (node.config(), node.namespaces());
     let eviction = namespaces.settings_of(DEFAULT_NAMESPACE).eviction.unwrap_or_default();
     let events = namespaces.key_events_of(DEFAULT_NAMESPACE);
@@ -90,7 +91,9 @@ fn warn_of_outdated_seeds(node: &ClusterNode) {
         if configured != in_effect && config.sources.iter().any(is_given) {
             warn!(
                 setting,
-                configured, in_effect, "this setting only seeds a new cluster; change it with CONFIG SET"
+                configured,
+                in_effect,
+                "the cluster has another value for this setting; change it with CONFIG SET"
             );
         }
     }

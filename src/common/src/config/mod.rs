@@ -108,12 +108,12 @@ pub struct Config {
     pub auth: bool,
     /// File of the root token, which allows everything. It is the same on every node.
     pub root_token_file: Option<PathBuf>,
-    /// The password with which a new cluster's `default` user is seeded.
+    /// The password of the user `default`.
     #[serde(skip)]
     pub requirepass: Option<Secret>,
-    /// A Redis ACL file, whose users seed a new cluster.
+    /// A Redis ACL file with users.
     pub acl_file: Option<PathBuf>,
-    /// The users that seed a new cluster, as the text of an ACL file.
+    /// Users, as the text of an ACL file.
     #[serde(skip)]
     pub acl_users: Option<Secret>,
     /// Whether a new user may use all channels, rather than none.
@@ -148,9 +148,9 @@ pub struct Config {
     pub replication_factor: usize,
     /// Whether a new cluster rebalances replicas and leaders automatically.
     pub rebalance: bool,
-    /// The eviction policy of a new cluster.
+    /// The eviction policy that this node gives the cluster.
     pub maxmemory_policy: EvictionPolicy,
-    /// The keyspace events of a new cluster.
+    /// The keyspace events that this node gives the cluster.
     pub notify_keyspace_events: KeyspaceEventFlags,
     /// The data files of Redis, relative to `data_dir`. A new single node imports the first that exists.
     pub import_files: Vec<PathBuf>,

@@ -188,7 +188,7 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
 /// Returns every setting of a node's effective configuration, with its source.
 pub fn describe(config: &Config, overrides: &Overrides) -> Vec<SettingView> {
     let mut views = Vec::new();
-    // These two only seed a new cluster. Their values in effect are in the cluster metadata.
+    // The values in effect of these two are in the cluster metadata.
     for setting in
         SETTINGS.iter().filter(|setting| ![EVICTION_POLICY, KEYSPACE_EVENTS].contains(&setting.name))
     {

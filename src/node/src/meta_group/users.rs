@@ -4,6 +4,7 @@
 //! a linearizable read every `USERS_CONFIRM_INTERVAL`. Only that read proves to the authenticator that its
 //! registry is current.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ pub struct TokenRequest {
 #[derive(Debug)]
 pub struct UserSettings {
     options: AuthenticatorOptions,
-    /// The users that seed a new cluster.
+    /// The users of the configuration.
     seeds: Vec<User>,
 }
 
@@ -70,10 +71,7 @@ impl UserSettings {
             "users are defined both in the configuration and in an ACL file; as in Redis, use only one of them"
         );
         // A new cluster has no named namespaces, but the file of an older one may mention some. They allow nothing here.
-        let namespace = |name: &str| match name {
-            "default" => Some(DEFAULT_NAMESPACE),
-            number => Some(number.parse().unwrap_or(NamespaceId::MAX)),
-        };
+        let namespace = |name: &str| Some(assumed_namespace(name));
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
         let options = AuthenticatorOptions {
@@ -88,6 +86,14 @@ impl UserSettings {
         };
         Ok(Self { options, seeds })
     }
+}
+
+fn assumed_namespace(name: &str) -> NamespaceId {
+    if name == "default" { DEFAULT_NAMESPACE } else { name.parse().unwrap_or(NamespaceId::MAX) }
+}
+
+fn fingerprints(users: &[User]) -> BTreeMap<String, String> {
+    users.iter().map(|user| (user.name().to_owned(), user.fingerprint())).collect()
 }
 
 /// Returns the users of `--acl-users`, `--acl-file` and `--requirepass`.
@@ -130,9 +136,9 @@ impl Users {
         &self.authenticator
     }
 
-    /// Background task that seeds the registry, and then keeps it confirmed.
+    /// Background task that keeps the registry confirmed. No password is accepted before it runs.
     pub async fn confirm_users(self: Arc<Self>) {
-        while let Err(error) = self.seed().await {
+        while let Err(error) = self.confirm().await {
             tracing::debug!(%error, "failed to read the user registry");
             sleep(USERS_RETRY).await;
         }
@@ -152,24 +158,54 @@ impl Users {
         }
     }
 
-    /// Adds the configured users to a new cluster, or reports how they differ from those of an older one.
-    async fn seed(&self) -> Result<()> {
-        if !self.seeds.is_empty() {
-            let seed = |registry: &mut UserRegistry| {
-                registry.seed(&self.seeds);
-                let differing = self.seeds.iter().filter(|user| !registry.agrees_with(user));
-                Ok(differing.map(User::name).collect::<Vec<_>>().join(", "))
-            };
-            let (differing, _) = self.write(seed).await?;
-            if !differing.is_empty() {
-                tracing::warn!(
-                    users = differing,
-                    "the configuration's users differ from those of the cluster, which apply: the configuration only \
-                     seeds a new cluster. Change them with ACL SETUSER, ACL LOAD or CONFIG SET requirepass"
-                );
-            }
+    /// Applies the users of the configuration, and warns of those that differ in the cluster. `previous` is what this
+    /// function returned at the node's last start. Without it, the users only seed a cluster that has none.
+    ///
+    /// # Errors
+    /// If the meta group is unavailable. The call may be repeated.
+    pub async fn apply_configured(
+        &self,
+        previous: Option<&BTreeMap<String, String>>,
+    ) -> Result<BTreeMap<String, String>> {
+        let mut record = previous.cloned().unwrap_or_default();
+        if self.seeds.is_empty() && record.is_empty() {
+            return Ok(record);
         }
-        self.confirm().await
+        let metadata = self.metadata.read_for_update().await?;
+        let is_alone = metadata.nodes.len() == 1;
+        let namespace = |name: &str| metadata.namespace(name).unwrap_or_else(|| assumed_namespace(name));
+        let users: Vec<User> = self.seeds.iter().map(|user| user.with_namespaces(&namespace)).collect();
+        // An empty list is more likely a missing file or variable than the wish to delete every user.
+        let has_list = users.iter().any(|user| user.name() != DEFAULT_USER)
+            || self.config.requirepass.is_none() && !users.is_empty();
+        let is_configured = |name: &str| users.iter().any(|user| user.name() == name);
+        let dropped: BTreeMap<String, String> = record
+            .extract_if(.., |name, _| has_list && name != DEFAULT_USER && !is_configured(name))
+            .collect();
+        let apply = |registry: &mut UserRegistry| {
+            match previous {
+                None => registry.seed(&users),
+                Some(previous) => registry.reconfigure(previous, &users, is_alone),
+            }
+            registry.remove_dropped(&dropped, is_alone);
+            let differing = users.iter().filter(|user| !registry.agrees_with(user)).map(User::name);
+            let earlier = previous.into_iter().flat_map(BTreeMap::keys).map(String::as_str);
+            let left = earlier.filter(|name| !is_configured(name) && registry.get(name).is_some());
+            Ok(differing.chain(left).collect::<Vec<_>>().join(", "))
+        };
+        let (differing, is_changed) = self.write(apply).await?;
+        if is_changed {
+            tracing::info!("applied the users of the configuration");
+        }
+        if !differing.is_empty() {
+            tracing::warn!(
+                users = differing,
+                "these users differ from the configuration, and stay as they are: they were changed by other means, or \
+                 the configuration lacks a value. Change them with ACL SETUSER, ACL DELUSER or CONFIG SET requirepass"
+            );
+        }
+        record.extend(fingerprints(&users));
+        Ok(record)
     }
 
     async fn confirm(&self) -> Result<()> {

@@ -41,6 +41,18 @@ pub struct NodeIdentity {
     /// The recovery from a lost quorum that the cluster has not finished yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<PendingRecovery>,
+    /// What the node's configuration gave when it last started, or `None` before its first start in a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configured: Option<Configured>,
+}
+
+/// The values of a node's configuration that the cluster stores too, so that the next start can tell which have changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configured {
+    /// The text of each setting, by name.
+    pub settings: BTreeMap<String, String>,
+    /// A hash of each user's rules, by name.
+    pub users: BTreeMap<String, String>,
 }
 
 /// What the surviving nodes must know to finish a recovery (`docs/decisions/quorum-loss.md`).
@@ -123,6 +135,7 @@ impl IdentityFile {
             repairs: ManualRepairs::default(),
             diverged: BTreeMap::new(),
             recovery: None,
+            configured: None,
         };
         let file = Self { path, identity };
         file.save(&file.identity)?;
@@ -172,6 +185,11 @@ impl IdentityFile {
         identity.diverged.remove(&group);
         identity.diverged.extend(divergence.map(|divergence| (group, divergence)));
         self.set(identity)
+    }
+
+    /// Durably records the configuration that has been applied.
+    pub fn set_configured(&mut self, configured: Configured) -> anyhow::Result<()> {
+        self.set(NodeIdentity { configured: Some(configured), ..self.identity.clone() })
     }
 
     /// Replaces the operator's repairs. The change is durable on return.

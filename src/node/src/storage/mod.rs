@@ -19,7 +19,7 @@ use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, Shortage};
 pub use disk_usage::{free_bytes, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
-pub use identity::{ClusterMembership, IdentityFile, NodeIdentity, PendingRecovery};
+pub use identity::{ClusterMembership, Configured, IdentityFile, NodeIdentity, PendingRecovery};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};

@@ -54,14 +54,14 @@ pub(super) const MAXMEMORY_POLICY: Setting = Setting {
     name: "maxmemory-policy",
     value: "POLICY",
     default: Some("volatile-s3-fifo"),
-    help: "Eviction policy of a new cluster; change it later with `quorate config set`",
+    help: "Eviction policy of the cluster",
     apply: |s, t| assign(&mut s.node.maxmemory_policy, t.parse().map_err(|error| format!("`{t}`: {error}"))),
 };
 pub(super) const NOTIFY_KEYSPACE_EVENTS: Setting = Setting {
     name: "notify-keyspace-events",
     value: "FLAGS",
     default: None,
-    help: "Keyspace events of a new cluster, such as Ex; change them later with `quorate config set`",
+    help: "Keyspace events of the cluster, such as Ex",
     apply: |s, t| {
         assign(&mut s.node.notify_keyspace_events, t.parse().map_err(|error| format!("`{t}`: {error}")))
     },

@@ -94,18 +94,18 @@ pub(super) const REQUIREPASS: Setting = Setting {
     name: "requirepass",
     value: "PASSWORD",
     default: None,
-    help: "Password of the user `default` in a new cluster; it does not allow cluster administration",
+    help: "Password of the user `default`; it does not allow cluster administration",
     apply: |s, t| assign(&mut s.node.requirepass, secret(t)),
 };
 pub(super) const ACL_FILE: Setting =
-    file("acl-file", "Redis ACL file with the users of a new cluster; ACL LOAD reads it again", |s, t| {
+    file("acl-file", "Redis ACL file with users; ACL LOAD reads it again", |s, t| {
         assign(&mut s.node.acl_file, path(t))
     });
 pub(super) const ACL_USERS: Setting = Setting {
     name: "acl-users",
     value: "TEXT",
     default: None,
-    help: "Users of a new cluster, as in a Redis ACL file: one line `user NAME RULE…` for each",
+    help: "Users, as in a Redis ACL file: one line `user NAME RULE…` for each",
     apply: |s, t| assign(&mut s.node.acl_users, secret(t)),
 };
 pub(super) const ACL_PUBSUB_DEFAULT: Setting = Setting {

@@ -1,0 +1,115 @@
+//! Applies the values that have changed in a node's configuration since its last start, where the cluster stores them
+//! too (`docs/decisions/online-settings.md`).
+//!
+//! A single node applies every change, as a restarted Redis would. In a cluster, a node with an outdated configuration
+//! must not undo a newer change, so it replaces only a value that is still its own previous one.
+
+use std::collections::BTreeMap;
+
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_common::config::Config;
+use quorate_common::config::load::Origin;
+use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_common::config::settings::Setting;
+use quorate_common::error::Result;
+use quorate_node::Node;
+use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::metadata::ClusterMetadata;
+use quorate_node::storage::Configured;
+use tokio::time::sleep;
+
+use crate::limits::CONFIGURED_RETRY_PAUSE;
+
+type Texts = BTreeMap<String, String>;
+
+/// Returns once the changes are applied. If there are any, that needs the meta group.
+pub(crate) async fn apply_changes(node: &Node) {
+    let previous = node.storage().identity.lock().identity.configured.clone();
+    let configured = loop {
+        match try_apply(node, previous.as_ref()).await {
+            Ok(configured) => break configured,
+            Err(error) => tracing::debug!(%error, "the configuration is not applied yet"),
+        }
+        sleep(CONFIGURED_RETRY_PAUSE).await;
+    };
+    if previous.as_ref() != Some(&configured)
+        && let Err(error) = node.storage().identity.lock().set_configured(configured)
+    {
+        tracing::warn!(%error, "the configuration was applied but not recorded, so the next start applies it again");
+    }
+}
+
+async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configured> {
+    let users = node.users().apply_configured(previous.map(|previous| &previous.users)).await?;
+    let config = &node.storage().own_config;
+    let mut settings = inherited_values(config);
+    let Some(previous) = previous.map(|previous| &previous.settings) else {
+        settings.extend(given_values(config));
+        return Ok(Configured { settings, users });
+    };
+    let mut changed = given_values(config);
+    changed.retain(|name, text| previous.get(name) != Some(text));
+    if !changed.is_empty() {
+        let change = |metadata: &mut ClusterMetadata| {
+            let before = metadata.clone();
+            let kept = apply(metadata, config, &changed, previous);
+            Ok(MetadataChange::write_if(*metadata != before, kept))
+        };
+        for setting in node.metadata_store().update(change).await? {
+            tracing::warn!(
+                setting,
+                "this setting has changed in the configuration, but the cluster has another value, which stays; change \
+                 that with CONFIG SET or `quorate config set`"
+            );
+        }
+    }
+    settings.clone_from(previous);
+    settings.extend(changed);
+    Ok(Configured { settings, users })
+}
+
+/// Returns the settings that the namespace `default` gets from the first node.
+fn inherited_values(config: &Config) -> Texts {
+    Texts::from([
+        (EVICTION_POLICY.to_owned(), config.maxmemory_policy.name().to_owned()),
+        (KEYSPACE_EVENTS.to_owned(), config.notify_keyspace_events.to_string()),
+    ])
+}
+
+/// Returns the normal form of each setting that the configuration gives and that can also be changed online. A default
+/// is left out: a missing variable must not turn eviction on.
+fn given_values(config: &Config) -> Texts {
+    let inherited = inherited_values(config);
+    let mut given = Texts::new();
+    for raw in config.sources.iter().filter(|raw| raw.origin != Origin::Default) {
+        let online = || Some(Setting::online(raw.name).ok()?.parse_online(raw.text.as_ref()?).ok()?.1);
+        given
+            .extend(inherited.get(raw.name).cloned().or_else(online).map(|text| (raw.name.to_owned(), text)));
+    }
+    given
+}
+
+/// Makes the cluster follow the `changed` settings. Returns the names of those in which it keeps another value.
+fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previous: &Texts) -> Vec<String> {
+    let mut kept = Vec::new();
+    for (name, text) in changed {
+        let current = match name.as_str() {
+            EVICTION_POLICY => Some(metadata.eviction_of(DEFAULT_NAMESPACE).name().to_owned()),
+            KEYSPACE_EVENTS => Some(metadata.key_events_of(DEFAULT_NAMESPACE).to_string()),
+            _ => metadata.config.get(name).cloned(),
+        };
+        let Some(current) = current.filter(|current| current != text) else { continue };
+        if metadata.nodes.len() > 1 && previous.get(name) != Some(&current) {
+            kept.push(name.clone());
+            continue;
+        }
+        let inherited = metadata.settings.entry(DEFAULT_NAMESPACE).or_default();
+        match name.as_str() {
+            EVICTION_POLICY => inherited.eviction = Some(config.maxmemory_policy),
+            KEYSPACE_EVENTS => inherited.key_events = Some(config.notify_keyspace_events.clone()),
+            // Each node then has its own value again. The others might be unable to honour this one's.
+            _ => drop(metadata.config.remove(name)),
+        }
+    }
+    kept
+}
