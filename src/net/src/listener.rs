@@ -62,7 +62,23 @@ impl Listener for UnixListener {
 /// # Errors
 /// If the address cannot be bound.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    listen(if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?, address)
+}
+
+/// Like [`bind`], but the IPv6 wildcard address accepts no IPv4 clients.
+///
+/// # Errors
+/// If the address cannot be bound.
+pub fn bind_one_family(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.is_ipv4() {
+        return bind(address);
+    }
+    let socket = TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
+    listen(socket, address)
+}
+
+fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     // The kernel lowers this to `net.core.somaxconn`.

@@ -134,6 +134,20 @@ async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
     UnixStream::connect(&socket).unwrap();
 }
 
+/// Uses a second IPv4 address, because a machine may have no IPv6.
+#[tokio::test]
+async fn node_listens_on_every_address_and_skips_an_optional_one_that_it_lacks() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    // Holding the port on a third address keeps other tests from being given it.
+    let reserved = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = reserved.local_addr().unwrap().port();
+    let mut command = command(dir.path(), &format!("--port {port} --bind 127.0.0.2 127.0.0.3 -2001:db8::1"));
+    command.env_remove("QUORATE_RESP");
+    let server = RedisServer::start(command);
+    assert_eq!(server.ready().await.call("SET k v").await, "+OK");
+    assert_eq!(Redis::connect(([127, 0, 0, 3], port).into()).await.call("EXISTS k").await, ":1");
+}
+
 #[tokio::test]
 async fn restart_applies_what_has_changed_in_the_configuration_and_removes_no_password() {
     let dir = quorate_test_dir::tempdir().unwrap();

@@ -56,6 +56,8 @@ use metrics::latency_spikes::LatencySpikes;
 use pubsub::Broker;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
+use quorate_net::admission::Admission;
+use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_util::random;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
@@ -82,6 +84,8 @@ struct RespShared {
     latency_spikes: LatencySpikes,
     standalone: Clients,
     cluster: Clients,
+    standalone_admission: Arc<Admission>,
+    cluster_admission: Arc<Admission>,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
     /// The heavy reads of collections, by user.
@@ -108,6 +112,8 @@ impl Resp {
             latency_spikes: LatencySpikes::new(config.slow_log),
             tracker: Arc::new(Tracker::new(&memory, Duration::from_millis(config.tracking_timeout))),
             scripts: Arc::new(ScriptScheduler::new(&config.memory_plan())),
+            standalone_admission: Admission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
+            cluster_admission: Admission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
             starting,
             config,
             metrics: RespMetrics::default(),

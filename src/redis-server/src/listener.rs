@@ -1,6 +1,6 @@
 //! The RESP listeners: accept connections up to a limit, and shut down gracefully.
 //!
-//! Each listener has at most `resp-connections` open connections. Further clients get Redis's "max number of
+//! The listeners of one kind together have at most `resp-connections` open connections. Further clients get Redis's "max number of
 //! clients" error, unless they can displace a connection that has not authenticated. After `stop`, no connection outlives the shutdown timeout.
 
 use std::future::Future;
@@ -100,7 +100,10 @@ impl Resp {
         let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
         let (stopping, watcher) = watch::channel(None);
         let mut connections = JoinSet::new();
-        let admission = Admission::new(self.shared.config.resp_connections, CLIENT_GRACE_PERIOD);
+        let admission = match listener_kind {
+            ListenerKind::Standalone => &self.shared.standalone_admission,
+            ListenerKind::Cluster => &self.shared.cluster_admission,
+        };
         let admit = |stream: Stream, connections: &mut JoinSet<()>| {
             if let Some(node) = self.shared.starting.node() {
                 admission.set_limit(node.config().resp_connections);

@@ -67,7 +67,7 @@ const fn refused(names: &'static str, unless: &'static [&'static str], alternati
 }
 
 pub(super) const DIRECTIVES: &[Row] = &[
-    combined("bind port tls-port", "`resp`, which has one address and one port"),
+    combined("bind port tls-port", "`resp`, which has one port"),
     combined("unixsocket", "`unixsocket`"),
     mapped("unixsocketperm", "unixsocketperm", unless_zero),
     mapped("timeout", "timeout", seconds),

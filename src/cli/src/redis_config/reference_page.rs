@@ -7,15 +7,14 @@ A node reads the configuration of a Redis if the binary is invoked as `redis-ser
 `quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md) shows how.
 Each directive has one of three outcomes. An unknown directive stops the start.
 
-These settings have the lowest [precedence](configuration.md#precedence). They include Redis's defaults: port 6379 on all IPv4
+These settings have the lowest [precedence](configuration.md#precedence). They include Redis's defaults: port 6379 on all
 addresses without TLS, protected mode, the eviction policy `noeviction`, and the working directory as the data directory. The Redis
 Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of directives that precede all others.
 
 - `maxmemory 0` selects the default of `memory-max`, because a node always has a limit. The limit also covers the log's cache.
 - Changes by `CONFIG SET` and `ACL SETUSER` persist. A restart applies only the directives that have
   [changed since the last start](../operations/security.md#users-in-the-configuration).
-- `bind` selects one address. Optional addresses such as `-::1` are left out, and so are `::1` and `::` beside an IPv4 address.
-  Any other second address stops the start, and so does a `tls-port` beside a `port`.
+- A `tls-port` beside a `port` stops the start.
 - With `tls-port`, the certificate also applies to the HTTP and peer ports, and a `tls-ca-cert-file` is required.
 - `unixsocketperm` protects only the socket. The HTTP and peer ports are open to all users of the machine or container.
 - `proto-max-bulk-len` can only lower `value-max`.

@@ -27,7 +27,8 @@ fn error(file: &str, flags: &str) -> String {
 }
 
 fn resp(file: &str) -> Option<String> {
-    config(file, "").resp.map(|address| address.to_string())
+    let settings = translate(file, "").unwrap().settings;
+    settings.into_iter().find(|raw| raw.name == "resp")?.text.filter(|text| text != "none")
 }
 
 #[test]
@@ -55,7 +56,10 @@ fn directives_that_restrict_access_are_never_unnecessary() {
 fn defaults_are_those_of_redis_and_open_only_its_port() {
     let config = Config { id: 1, ..config("", "") };
     assert_eq!(problems(&config), [""; 0]);
-    assert_eq!(config.unencrypted_listeners(), [("--resp", "0.0.0.0:6379".parse().unwrap())]);
+    assert_eq!(
+        config.unencrypted_listeners(),
+        ["0.0.0.0:6379", "[::]:6379"].map(|address| ("--resp", address.parse().unwrap()))
+    );
     assert_eq!((config.maxmemory_policy, config.protected_mode), (EvictionPolicy::None, true));
     assert_eq!(problems(&Config { peer: "0.0.0.0:7170".parse().unwrap(), ..config }).len(), 1);
 }
@@ -76,17 +80,17 @@ fn quorate_settings_override_directives() {
     let settings = translate("port 1\ntimeout 5", "").unwrap().settings;
     let env = |name: &str| (name == "QUORATE_RESP").then(|| "2".to_owned());
     let node = load_with_origins(&settings, None, env, |_| None).unwrap().0.node;
-    assert_eq!((node.resp.unwrap().port(), node.timeout), (2, 5));
+    assert_eq!((node.resp.unwrap().port(), node.resp_others.len(), node.timeout), (2, 0, 5));
 }
 
 #[test]
-fn bind_never_widens_access() {
-    assert_eq!(resp("bind 127.0.0.1 -::1\nport 1").unwrap(), "127.0.0.1:1");
-    assert_eq!(resp("bind ::1 127.0.0.1").unwrap(), "127.0.0.1:6379");
-    assert_eq!(resp("bind 127.0.0.1 * -::*").unwrap(), "0.0.0.0:6379");
+fn bind_has_the_addresses_of_redis() {
+    assert_eq!(resp("bind 127.0.0.1 -::1\nport 1").unwrap(), "127.0.0.1:1,-[::1]:1");
+    assert_eq!(resp("bind ::1 127.0.0.1").unwrap(), "127.0.0.1:6379,[::1]:6379");
+    assert_eq!(resp("bind 127.0.0.1 * -::*").unwrap(), "0.0.0.0:6379,-[::]:6379");
+    assert_eq!(resp("bind 127.0.0.1 10.0.0.1").unwrap(), "10.0.0.1:6379,127.0.0.1:6379");
     assert_eq!(resp("port 0\nunixsocket s"), None);
     assert_eq!(resp("bind \"\"\nunixsocket s"), None);
-    assert!(error("bind 127.0.0.1 10.0.0.1", "").contains("one address"));
 }
 
 #[test]

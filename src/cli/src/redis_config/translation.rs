@@ -12,6 +12,7 @@ use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
 use super::syntax::Directive;
 
 const PORT_DEFAULT: u16 = 6379;
+const BIND_DEFAULT: &str = "* -::*";
 /// The settings in which Redis's defaults differ from Quorate's, apart from the address.
 const REDIS_DEFAULTS: [(&str, &str); 5] = [
     ("data-dir", "."),
@@ -158,8 +159,12 @@ impl<'a> Translator<'a> {
                 return Err(self.problem("tls-port", reason));
             }
         };
-        let address =
-            self.bind_address()?.filter(|_| port != 0).map(|ip| SocketAddr::new(ip, port).to_string());
+        let mut addresses = Vec::new();
+        for (ip, is_optional) in self.bind_addresses()?.into_iter().filter(|_| port != 0) {
+            let mark = if is_optional && !addresses.is_empty() { "-" } else { "" };
+            addresses.push(format!("{mark}{}", SocketAddr::new(ip, port)));
+        }
+        let address = Some(addresses.join(",")).filter(|list| !list.is_empty());
         if address.is_none() && self.value("unixsocket").is_none() {
             return Err(
                 self.problem("port", "no client could connect; set a port and a bind address, or unixsocket")
@@ -170,36 +175,32 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Chooses one of the addresses of `bind`. That never admits a client which Redis would not have admitted.
-    fn bind_address(&mut self) -> Result<Option<IpAddr>, String> {
-        let Some(bind) = self.last("bind") else { return Ok(Some(Ipv4Addr::UNSPECIFIED.into())) };
-        let mut addresses = Vec::new();
-        for word in bind.arguments.iter().flat_map(|argument| argument.split_whitespace()) {
+    /// Returns the addresses of `bind` that no wildcard among them covers, each with whether it is optional.
+    fn bind_addresses(&self) -> Result<Vec<(IpAddr, bool)>, String> {
+        let default = [BIND_DEFAULT.to_owned()];
+        let arguments = self.last("bind").map_or(&default[..], |bind| &bind.arguments);
+        let mut given = Vec::new();
+        for word in arguments.iter().flat_map(|argument| argument.split_whitespace()) {
             let host = word.strip_prefix('-').unwrap_or(word);
             match (resolve(host), host != word) {
-                (Some(ip), is_optional) => addresses.push((ip, is_optional)),
+                (Some(ip), is_optional) => given.push((ip, is_optional)),
                 (None, true) => {}
                 (None, false) => return Err(self.problem("bind", &format!("`{host}` is not an address"))),
             }
         }
-        addresses.sort_by_key(|(ip, is_optional)| (*is_optional, ip.is_ipv6(), !ip.is_unspecified()));
-        let Some(&(chosen, _)) = addresses.first() else { return Ok(None) };
-        for (ip, is_optional) in addresses {
-            let is_covered = ip == chosen || chosen.is_unspecified() && ip.is_ipv4() == chosen.is_ipv4();
-            if is_covered || is_optional {
-                continue;
+        given.sort_by_key(|(ip, is_optional)| (!ip.is_unspecified(), *is_optional));
+        let mut addresses: Vec<(IpAddr, bool)> = Vec::new();
+        for (ip, is_optional) in given {
+            let covers = |&(other, _): &(IpAddr, bool)| {
+                other == ip || other.is_unspecified() && other.is_ipv4() == ip.is_ipv4()
+            };
+            if !addresses.iter().any(covers) {
+                addresses.push((ip, is_optional));
             }
-            if !(ip.is_ipv6() && (ip.is_loopback() || ip.is_unspecified())) {
-                let reason = format!(
-                    "a node listens on one address, not on both {chosen} and {ip}; keep one, or use 0.0.0.0 and a firewall"
-                );
-                return Err(self.problem("bind", &reason));
-            }
-            let warning = self
-                .problem("bind", &format!("a node listens on one address, so it uses {chosen} and not {ip}"));
-            self.translation.warnings.push(warning);
         }
-        Ok(Some(chosen))
+        // The first address is the one that the node announces.
+        addresses.sort_by_key(|(ip, is_optional)| (*is_optional, ip.is_loopback(), ip.is_ipv6()));
+        Ok(addresses)
     }
 
     fn tls(&mut self) -> Result<(), String> {

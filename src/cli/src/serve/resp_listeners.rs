@@ -1,5 +1,6 @@
 //! Starts and stops the Redis listeners (standalone, cluster and Unix socket) for `serve`.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,6 +8,8 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
+use quorate_common::config::load::{Origin, RawSetting};
+use quorate_net::listener::{bind, bind_one_family, bind_unix};
 use quorate_net::tls::{ClientListener, Security};
 use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::{TcpListener, UnixListener};
@@ -45,25 +48,39 @@ impl RespListeners {
     /// Fails if an address cannot be bound. The message names the flag that chooses another.
     pub(super) fn bind(config: &mut Config) -> anyhow::Result<Self> {
         let mut bound = Vec::new();
-        for (port_kind, flag, address) in [
-            (ListenerKind::Standalone, "--resp", &mut config.resp),
-            (ListenerKind::Cluster, "--resp-cluster", &mut config.resp_cluster),
-        ] {
-            if let Some(address) = address {
-                let listener = bind(*address, flag)?;
-                *address = listener.local_addr()?;
-                bound.push((port_kind, listener));
+        let is_from_redis =
+            |raw: &RawSetting| raw.name == "resp" && matches!(raw.origin, Origin::RedisDirective(_));
+        // As in Redis, where `bind ::` admits no IPv4 client.
+        let is_one_family = !config.resp_others.is_empty() || config.sources.iter().any(is_from_redis);
+        let bind_resp = if is_one_family { bind_one_family } else { bind };
+        if let Some(first) = &mut config.resp {
+            let listener = bind_resp(*first).with_context(|| cannot_listen(*first, "--resp"))?;
+            *first = listener.local_addr()?;
+            bound.push((ListenerKind::Standalone, listener));
+            for &(address, is_optional) in &config.resp_others {
+                match bind_resp(address) {
+                    Ok(listener) => bound.push((ListenerKind::Standalone, listener)),
+                    // Clients of a taken address would reach another server.
+                    Err(error) if is_optional && error.kind() != ErrorKind::AddrInUse => {
+                        info!(%address, %error, "not listening on this optional address");
+                    }
+                    Err(error) => return Err(error).context(cannot_listen(address, "--resp")),
+                }
             }
+        }
+        if let Some(address) = &mut config.resp_cluster {
+            let listener = bind(*address).with_context(|| cannot_listen(*address, "--resp-cluster"))?;
+            *address = listener.local_addr()?;
+            bound.push((ListenerKind::Cluster, listener));
         }
         let mut unix = None;
         if let Some(path) = &config.unixsocket {
-            let listener =
-                quorate_net::listener::bind_unix(path, config.unixsocketperm).with_context(|| {
-                    format!(
-                        "cannot listen on {}; --unixsocket needs an unused path in a writable directory",
-                        path.display()
-                    )
-                })?;
+            let listener = bind_unix(path, config.unixsocketperm).with_context(|| {
+                format!(
+                    "cannot listen on {}; --unixsocket needs an unused path in a writable directory",
+                    path.display()
+                )
+            })?;
             unix = Some((listener, SocketFile(path.clone())));
         }
         Ok(Self { bound, unix })
@@ -127,9 +144,7 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
     drop(stopping.wait_for(|stop| *stop).await);
 }
 
-fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
+fn cannot_listen(address: SocketAddr, flag: &str) -> String {
     let port = address.port();
-    quorate_net::listener::bind(address).with_context(|| {
-        format!("cannot listen on {address}; is port {port} taken? {flag} chooses another address, or none")
-    })
+    format!("cannot listen on {address}; is port {port} taken? {flag} chooses another address, or none")
 }

@@ -46,6 +46,9 @@ pub struct Config {
     /// The listen address of the standalone Redis port, or `None` if disabled. On this port any node serves
     /// any key.
     pub resp: Option<SocketAddr>,
+    /// The further addresses of the setting `resp`, each with whether the node also starts without it.
+    #[serde(skip)]
+    pub resp_others: Vec<(SocketAddr, bool)>,
     /// The listen address of the Redis Cluster port, or `None` if disabled.
     pub resp_cluster: Option<SocketAddr>,
     /// The Unix socket for standalone Redis clients, if any.
@@ -207,6 +210,7 @@ impl Default for Config {
             advertise_peer: None,
             advertise_resp: None,
             advertise_resp_cluster: None,
+            resp_others: Vec::new(),
             resp_consistency: Consistency::Linearizable,
             ordered_pipelines: true,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,

@@ -61,7 +61,8 @@ impl Config {
             ("--resp", self.resp, clients),
             ("--resp-cluster", self.resp_cluster, clients),
         ];
-        let open = listeners.into_iter().filter(|(.., protected)| !protected);
+        let others = self.resp_others.iter().map(|&(address, _)| ("--resp", Some(address), clients));
+        let open = listeners.into_iter().chain(others).filter(|(.., protected)| !protected);
         let bound = open.filter_map(|(flag, address, _)| Some((flag, address?)));
         bound.filter(|(_, address)| !address.ip().is_loopback()).collect()
     }

@@ -98,8 +98,13 @@ pub const SETTINGS: &[Setting] = &[
         name: "resp",
         value: "[IP:]PORT|none",
         default: Some("127.0.0.1:7270"),
-        help: "Listen address for standalone Redis clients; any node serves any key",
-        apply: |s, t| assign(&mut s.node.resp, address_or_none(t)),
+        help: "Listen address for standalone Redis clients; any node serves any key. Further addresses follow \
+             after commas, with - before an optional one",
+        apply: |s, t| {
+            let (first, others) = t.split_once(',').unwrap_or((t, ""));
+            s.node.resp_others = parsers::further_addresses(others)?;
+            assign(&mut s.node.resp, address_or_none(first.trim()))
+        },
     },
     Setting {
         name: "resp-cluster",

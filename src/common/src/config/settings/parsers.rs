@@ -51,6 +51,16 @@ pub(super) fn address_or_none(text: &str) -> Result<Option<SocketAddr>, String> 
     if text.is_empty() || text == "none" { Ok(None) } else { listen_address(text).map(Some) }
 }
 
+/// Parses addresses that are separated by commas. Returns each with whether it begins with `-`, for optional.
+pub(super) fn further_addresses(text: &str) -> Result<Vec<(SocketAddr, bool)>, String> {
+    let mut addresses = Vec::new();
+    for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        let address = item.strip_prefix('-').unwrap_or(item);
+        addresses.push((listen_address(address)?, address != item));
+    }
+    Ok(addresses)
+}
+
 pub(super) fn yes_no(text: &str) -> Result<bool, String> {
     match text {
         "yes" | "true" => Ok(true),
