@@ -9,6 +9,13 @@ pub(super) enum Outcome {
     Mapped(Mapping),
     /// It has no effect, for this reason, and the node logs that.
     Unnecessary(&'static str),
+    /// It has no effect, although its user may rely on one, so the node warns.
+    Ignored {
+        /// The values that ask for no effect. With one of them, the directive is unnecessary.
+        unless: &'static [&'static str],
+        /// What does not happen, and what to do instead.
+        warning: &'static str,
+    },
     /// It stops the start.
     Refused {
         /// The values that Quorate satisfies anyway. With one of them, the directive is unnecessary.
@@ -62,9 +69,15 @@ const fn unnecessary(names: &'static str, reason: &'static str) -> Row {
     Row { names, outcome: Outcome::Unnecessary(reason) }
 }
 
+const fn ignored(names: &'static str, unless: &'static [&'static str], warning: &'static str) -> Row {
+    Row { names, outcome: Outcome::Ignored { unless, warning } }
+}
+
 const fn refused(names: &'static str, unless: &'static [&'static str], alternative: &'static str) -> Row {
     Row { names, outcome: Outcome::Refused { unless, alternative } }
 }
+
+const NEEDS_CONFIG_SET: &str = "a node starts with its default; send CONFIG SET after each start";
 
 pub(super) const DIRECTIVES: &[Row] = &[
     combined("bind port tls-port", "`resp`, which has one port"),
@@ -100,15 +113,15 @@ pub(super) const DIRECTIVES: &[Row] = &[
     mapped("loglevel", "log", log_level),
     mapped("availability-zone", "zone", text),
     unnecessary(
-        "appendonly appendfsync save stop-writes-on-bgsave-error no-appendfsync-on-rewrite \
+        "appendonly appendfsync stop-writes-on-bgsave-error no-appendfsync-on-rewrite \
          auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc aof-load-truncated \
          aof-load-corrupt-tail-max-size aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble \
          rdbchecksum rdbcompression rdb-del-sync-files rdb-save-incremental-fsync rdb-version-check",
         "every write is in the write-ahead log before it is acknowledged, and snapshots are automatic",
     ),
     unnecessary(
-        "masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-replicas-to-write min-slaves-max-lag \
-         min-slaves-to-write dual-channel-replication-enabled propagation-error-behavior repl-backlog-size \
+        "masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag \
+         dual-channel-replication-enabled propagation-error-behavior repl-backlog-size \
          repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync repl-diskless-sync-delay \
          repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period repl-ping-slave-period repl-rdb-channel \
          repl-timeout replica-announce-ip replica-announce-port replica-announced replica-full-sync-buffer-limit \
@@ -161,12 +174,11 @@ pub(super) const DIRECTIVES: &[Row] = &[
         "the number of threads follows the number of CPUs, or the setting threads",
     ),
     unnecessary(
-        "daemonize supervised pidfile set-proc-title proc-title-template oom-score-adj oom-score-adj-values \
-         shutdown-on-sigint shutdown-on-sigterm shutdown-timeout",
-        "the node stays in the foreground, notifies no supervisor, and stops gracefully at SIGTERM",
+        "set-proc-title proc-title-template oom-score-adj-values shutdown-timeout",
+        "the node keeps its title, and stops gracefully at SIGTERM",
     ),
     unnecessary(
-        "logfile log-format log-timestamp-format syslog-enabled syslog-facility syslog-ident always-show-logo \
+        "log-format log-timestamp-format syslog-facility syslog-ident always-show-logo \
          crash-log-enabled crash-memcheck-enabled hide-user-data-from-log ignore-warnings",
         "the node logs to stderr, without values or keys",
     ),
@@ -175,13 +187,8 @@ pub(super) const DIRECTIVES: &[Row] = &[
         "client-output-buffer-limit client-query-buffer-limit",
         "the buffers of all clients share the limit client-memory-max",
     ),
-    unnecessary("busy-reply-threshold lua-time-limit", "Quorate has its own limits for scripts"),
     unnecessary(
-        "slowlog-max-len commandlog-slow-execution-max-len tracking-table-max-keys",
-        "a node starts with its default, which CONFIG SET changes",
-    ),
-    unnecessary(
-        "latency-monitor-threshold latency-tracking latency-tracking-info-percentiles commandlog-large-reply-max-len \
+        "latency-tracking latency-tracking-info-percentiles commandlog-large-reply-max-len \
          commandlog-large-request-max-len commandlog-reply-larger-than commandlog-request-larger-than \
          key-memory-histograms slowlog-entry-max-argc slowlog-entry-max-string-len",
         "Quorate has its own metrics and slow log",
@@ -200,6 +207,38 @@ pub(super) const DIRECTIVES: &[Row] = &[
          rdma-bind rdma-completion-vector rdma-rx-size debug-context enable-debug-assert key-load-delay \
          rdb-key-save-delay req-res-logfile use-exit-on-panic watchdog-period",
         "it configures a feature or a debugging aid that Quorate does not have",
+    ),
+    ignored(
+        "save",
+        &[""],
+        "the schedule writes no dump. Every write is durable without one; send BGSAVE before you copy the dump",
+    ),
+    ignored(
+        "shutdown-on-sigint shutdown-on-sigterm",
+        &["default", "nosave"],
+        "a signal writes no dump; send SHUTDOWN SAVE",
+    ),
+    ignored(
+        "min-replicas-to-write min-slaves-to-write",
+        &["0"],
+        "a write needs a majority of its replicas, which for a single node is the node itself; add two nodes",
+    ),
+    ignored("pidfile", &[""], "no such file is written; let the service manager track the process"),
+    ignored("supervised", &["no"], "no supervisor is notified; use Type=exec in a systemd unit"),
+    ignored("logfile syslog-enabled", &["", "no"], "the node logs to stderr; redirect that"),
+    ignored("oom-score-adj", &["no"], "the score is not changed; set it in the service manager"),
+    ignored(
+        "busy-reply-threshold lua-time-limit",
+        &["5000"],
+        "it does not limit scripts; set QUORATE_SCRIPT_TIMEOUT",
+    ),
+    ignored("slowlog-max-len commandlog-slow-execution-max-len", &["128"], NEEDS_CONFIG_SET),
+    ignored("latency-monitor-threshold", &["0"], NEEDS_CONFIG_SET),
+    ignored("tracking-table-max-keys", &["1000000"], NEEDS_CONFIG_SET),
+    refused(
+        "daemonize",
+        &["no"],
+        "a node stays in the foreground. Add --daemonize no, and start it with a service manager or with `&`",
     ),
     refused(
         "replicaof slaveof",

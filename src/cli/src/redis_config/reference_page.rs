@@ -5,7 +5,7 @@ use super::directives::{DIRECTIVES, Mapping, Outcome};
 const INTRODUCTION: &str = "\
 A node reads the configuration of a Redis if the binary is invoked as `redis-server` or `valkey-server`, or with
 `quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md) shows how.
-Each directive has one of three outcomes. An unknown directive stops the start.
+Each directive has one of four outcomes. An unknown directive stops the start.
 
 These settings have the lowest [precedence](configuration.md#precedence). They include Redis's defaults: port 6379 on all
 addresses without TLS, protected mode, the eviction policy `noeviction`, and the working directory as the data directory. The Redis
@@ -26,6 +26,7 @@ pub(crate) fn body() -> String {
     let mut sections = [
         ("Mapped to a setting", "Setting", 0, String::new()),
         ("Stopping the start", "Alternative", 0, String::new()),
+        ("Ignored with a warning", "Warning", 0, String::new()),
         ("Unnecessary", "Reason, which the node logs", 0, String::new()),
     ];
     for row in DIRECTIVES {
@@ -34,10 +35,12 @@ pub(crate) fn body() -> String {
             Outcome::Mapped(Mapping::Combined(settings)) => (0, settings.to_owned()),
             Outcome::Refused { unless: [], alternative } => (1, alternative.to_owned()),
             Outcome::Refused { unless, alternative } => {
-                let values: Vec<String> = unless.iter().map(|value| format!("`\"{value}\"`")).collect();
-                (1, format!("{alternative} (accepted with the value {})", values.join(" or ")))
+                (1, format!("{alternative} (accepted with the value {})", either(unless)))
             }
-            Outcome::Unnecessary(reason) => (2, reason.to_owned()),
+            Outcome::Ignored { unless, warning } => {
+                (2, format!("{warning} (none with the value {})", either(unless)))
+            }
+            Outcome::Unnecessary(reason) => (3, reason.to_owned()),
         };
         let names: Vec<String> = row.names().map(|name| format!("`{name}`")).collect();
         let (_, _, count, rows) = &mut sections[section];
@@ -50,4 +53,8 @@ pub(crate) fn body() -> String {
             &format!("\n## {title}\n\n{count} directives.\n\n| Directives | {column} |\n|---|---|\n{rows}");
     }
     page
+}
+
+fn either(values: &[&str]) -> String {
+    values.iter().map(|value| format!("`\"{value}\"`")).collect::<Vec<_>>().join(" or ")
 }

@@ -133,6 +133,16 @@ fn errors_name_every_directive_and_its_alternative_but_no_password() {
 }
 
 #[test]
+fn directive_whose_effect_is_missing_warns_or_stops_the_start_unless_it_is_replaced() {
+    let warnings = |file, flags| translate(file, flags).unwrap().warnings;
+    let [save] = &warnings("save 900 1\nsave 60 1", "")[..] else { panic!("expected one warning") };
+    assert!(save.contains("writes no dump"), "{save}");
+    assert_eq!(warnings("pidfile a\nlogfile b\nmin-replicas-to-write 1", "").len(), 3);
+    assert_eq!(warnings("save 60 1\ndaemonize yes\nlogfile \"\"", "--save||--daemonize|no"), [""; 0]);
+    assert!(error("daemonize yes", "").contains("--daemonize no"));
+}
+
+#[test]
 fn includes_take_effect_in_place_and_must_end() {
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in [("1.conf", "port 1\ntimeout 1"), ("2.conf", "port 2"), ("loop", "include loop")] {
@@ -148,9 +158,9 @@ fn includes_take_effect_in_place_and_must_end() {
 #[test]
 fn printed_file_is_equivalent() {
     let conf =
-        "requirepass 'a \"b'\nuser a on >p\nuser b off\nmaxmemory 1gb\nsave 60 1\nnotify-keyspace-events Ex";
+        "requirepass 'a \"b'\nuser a on >p\nuser b off\nmaxmemory 1gb\nhz 10\nnotify-keyspace-events Ex";
     let text = as_file(&translate(conf, "").unwrap());
-    assert!(text.contains("#   save\n"), "{text}");
+    assert!(text.contains("#   hz\n"), "{text}");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
     let loaded = load_with_origins(&[], Some(file.path()), |_| None, |_| None).unwrap().0;

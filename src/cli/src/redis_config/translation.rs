@@ -77,22 +77,32 @@ impl<'a> Translator<'a> {
                     return Err(wrong_count(directive));
                 }
             }
-            Outcome::Unnecessary(reason) => {
-                // A flag without its value takes the next flag for it, which may be --requirepass.
-                if directive.arguments.first().is_some_and(|value| value.starts_with("--")) {
-                    return Err("its value is missing, or looks like a flag".to_owned());
-                }
-                self.skip(directive, reason);
+            // A flag without its value takes the next flag for it, which may be --requirepass.
+            _ if directive.arguments.first().is_some_and(|value| value.starts_with("--")) => {
+                return Err("its value is missing, or looks like a flag".to_owned());
             }
-            Outcome::Refused { unless, alternative } => {
-                let value = directive.arguments.join(" ");
-                if !unless.iter().any(|harmless| harmless.eq_ignore_ascii_case(&value)) {
-                    return Err(format!("Quorate does not support this; {alternative}"));
-                }
+            Outcome::Unnecessary(reason) => self.skip(directive, reason),
+            Outcome::Ignored { unless, .. } | Outcome::Refused { unless, .. }
+                if self.is_harmless(directive, unless) =>
+            {
                 self.skip(directive, "Quorate behaves like this anyway");
+            }
+            Outcome::Ignored { warning, .. } => {
+                self.translation.warnings.push(format!("{} has no effect: {warning}", directive.describe()));
+            }
+            Outcome::Refused { alternative, .. } => {
+                return Err(format!("Quorate does not support this; {alternative}"));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a directive has one of the `harmless` values, or a later one replaces it.
+    fn is_harmless(&self, directive: &Directive, harmless: &[&str]) -> bool {
+        let last = self.directives.iter().rfind(|other| other.name == directive.name);
+        let value = directive.arguments.join(" ");
+        last.is_some_and(|last| !std::ptr::eq(last, directive))
+            || harmless.iter().any(|harmless| harmless.eq_ignore_ascii_case(&value))
     }
 
     fn skip(&mut self, directive: &Directive, reason: &'static str) {
