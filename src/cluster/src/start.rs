@@ -66,12 +66,20 @@ impl ClusterNode {
             config.data_dir.display()
         );
         let in_cluster = identity.identity.cluster.is_some();
+        let mut peers = identity.identity.cluster.iter().flat_map(|cluster| cluster.peers.keys());
+        anyhow::ensure!(
+            config.accepts_peers || peers.all(|&peer| peer == config.id),
+            "this node belongs to a cluster with others, but --peer is none; set --peer (QUORATE_PEER)"
+        );
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let (node, listen, heartbeat_interval) =
             (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
         let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;
+        if !config.accepts_peers {
+            transport.refuse_peers();
+        }
         let (log, snapshots, loads) = open_stores(&config, in_cluster, progress.clone()).await?;
         let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
         let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
@@ -123,8 +131,10 @@ impl ClusterNode {
         let status = control.status.clone();
         control.node.register_metrics(move || status.metrics());
         control.bootstrap.clone().recover(stored_identity, progress).await?;
-        transport.start_liveness().await.context("starting the liveness thread")?;
-        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&control))));
+        if control.storage.own_config.accepts_peers {
+            transport.start_liveness().await.context("starting the liveness thread")?;
+            transport.serve(Arc::new(PeerHandler(Arc::downgrade(&control))));
+        }
         control.run();
         Ok(Self { control })
     }

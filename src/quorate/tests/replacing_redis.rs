@@ -30,7 +30,7 @@ fn command(dir: &Path, flags: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     configure_process(&mut command);
     command.arg0("redis-server").args(flags.split_whitespace()).current_dir(dir).env_remove("QUORATE_LOG");
-    command.envs(["QUORATE_RESP", "QUORATE_HTTP", "QUORATE_PEER"].map(|name| (name, "127.0.0.1:0")));
+    command.envs(["QUORATE_RESP", "QUORATE_HTTP"].map(|name| (name, "127.0.0.1:0")));
     command.envs([("QUORATE_LOG_FORMAT", "json"), ("QUORATE_LOG_SEGMENT", "4MiB")]);
     command
 }
@@ -42,11 +42,18 @@ impl RedisServer {
         let (sender, log) = mpsc::channel();
         std::thread::spawn(move || lines.for_each(|line| drop(sender.send(line))));
         let mut server = Self { child, log, resp: ([0, 0, 0, 0], 0).into(), http: None };
-        let line: Value = serde_json::from_str(&server.wait_for_log("serving the Redis protocol")).unwrap();
-        server.resp = line["fields"]["resp"].as_str().unwrap().parse().unwrap();
-        let line: Value = serde_json::from_str(&server.wait_for_log(r#""starting""#)).unwrap();
-        server.http = line["fields"]["http"].as_str().and_then(|address| address.parse().ok());
-        server
+        let address = |line: &str, field: &str| {
+            serde_json::from_str::<Value>(line).unwrap()["fields"][field].as_str()?.parse().ok()
+        };
+        loop {
+            let line = server.wait_for_log("");
+            if line.contains("serving the Redis protocol") {
+                server.resp = address(&line, "resp").unwrap();
+            } else if line.contains(r#""starting""#) {
+                server.http = address(&line, "http");
+                return server;
+            }
+        }
     }
 
     /// Sends a method and a path, and returns the whole response.
@@ -146,6 +153,33 @@ async fn node_listens_on_every_address_and_skips_an_optional_one_that_it_lacks()
     let server = RedisServer::start(command);
     assert_eq!(server.ready().await.call("SET k v").await, "+OK");
     assert_eq!(Redis::connect(([127, 0, 0, 3], port).into()).await.call("EXISTS k").await, ":1");
+}
+
+#[tokio::test]
+async fn node_with_only_a_unix_socket_has_no_network_socket() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let mut command = command(dir.path(), "--port 0 --unixsocket r.sock --unixsocketperm 700");
+    command.env_remove("QUORATE_RESP").env_remove("QUORATE_HTTP");
+    let server = RedisServer::start(command);
+    server.wait_for_log("ready to accept requests");
+    let mut client = UnixStream::connect(dir.path().join("r.sock")).unwrap();
+    let commands = ["SET k v", "PUBLISH c m", "EVAL return(1) 0", "CONFIG SET maxclients 9", "SAVE", "QUIT"];
+    client.write_all(&commands.map(request).concat()).unwrap();
+    assert_eq!(std::io::read_to_string(client).unwrap(), "+OK\r\n:0\r\n:1\r\n+OK\r\n+OK\r\n+OK\r\n");
+
+    let process = Path::new("/proc").join(server.child.id().to_string());
+    let tables =
+        ["tcp", "tcp6", "udp", "udp6"].map(|name| fs::read_to_string(process.join("net").join(name)));
+    let inodes: Vec<&str> = tables
+        .iter()
+        .flatten()
+        .flat_map(|table| table.lines())
+        .filter_map(|line| line.split_whitespace().nth(9))
+        .collect();
+    for target in fs::read_dir(process.join("fd")).unwrap().flatten().flat_map(|fd| fs::read_link(fd.path()))
+    {
+        assert!(!inodes.iter().any(|inode| target == Path::new(&format!("socket:[{inode}]"))), "{target:?}");
+    }
 }
 
 #[tokio::test]

@@ -16,7 +16,8 @@ Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of 
   [changed since the last start](../operations/security.md#users-in-the-configuration).
 - A `tls-port` beside a `port` stops the start.
 - With `tls-port`, the certificate also applies to the HTTP and peer ports, and a `tls-ca-cert-file` is required.
-- `unixsocketperm` protects only the socket. The HTTP and peer ports are open to all users of the machine or container.
+- There is no peer port unless `QUORATE_PEER` is set, because it needs no password. The HTTP port is on loopback and has the same users.
+  With `port 0` and a Unix socket it is off too, unless `QUORATE_HTTP` is set: `unixsocketperm` could not protect it.
 - `proto-max-bulk-len` can only lower `value-max`.
 - `appendonly` still decides which file a new node imports if it finds both a dump and an append-only file.
 ";

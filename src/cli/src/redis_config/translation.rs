@@ -14,8 +14,10 @@ use super::syntax::Directive;
 const PORT_DEFAULT: u16 = 6379;
 const BIND_DEFAULT: &str = "* -::*";
 /// The settings in which Redis's defaults differ from Quorate's, apart from the address.
-const REDIS_DEFAULTS: [(&str, &str); 5] = [
+const REDIS_DEFAULTS: [(&str, &str); 6] = [
     ("data-dir", "."),
+    // The peer port needs no password, so every account on the machine could read the keys through it.
+    ("peer", "none"),
     ("resp-cluster", "none"),
     ("allow-insecure-resp", "yes"),
     ("protected-mode", "yes"),
@@ -181,6 +183,10 @@ impl<'a> Translator<'a> {
             );
         }
         let directive = self.last(directive).or(self.last("bind"));
+        if address.is_none() {
+            // Only the mode of the socket admits clients.
+            self.set("http", Some("none".to_owned()), directive);
+        }
         self.set("resp", Some(address.unwrap_or_else(|| "none".to_owned())), directive);
         Ok(())
     }

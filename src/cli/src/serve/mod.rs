@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures_util::FutureExt as _;
 use quorate_cli_base::error::{Failure, quote};
 use quorate_cli_base::signals::Signals;
 use quorate_cluster::Starting;
@@ -106,8 +107,8 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
     let _watch = CertificateWatcher::new(security.clone()).context("cannot install the SIGHUP handler")?;
-    let listener = bind(config.http)?;
-    let http = listener.local_addr()?;
+    let listener = config.serves_http.then(|| bind(config.http)).transpose()?;
+    let http = listener.as_ref().map_or(Ok(config.http), TcpListener::local_addr)?;
     let resp = RespListeners::bind(&mut config)?;
     process_setup::fit_connection_limits(&mut config);
     startup_report::warn_unencrypted(&config);
@@ -118,12 +119,20 @@ async fn serve(
     let (stop, stopped) = oneshot::channel();
     let stopped = async { stopped.await.unwrap_or_default() };
     // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
-    let listener = ClientListener::new(listener, security.clients());
+    let listener = listener.map(|listener| ClientListener::new(listener, security.clients()));
     let routes = Arc::new(ServedRoutes::new(starting.clone(), config.http_connections));
-    let serving = quorate_http::serve_with_grace_period(listener, routes.clone(), stopped, budget.clients());
-    let serving = tokio::spawn(serving);
+    let serving = match listener {
+        Some(listener) => tokio::spawn(quorate_http::serve_with_grace_period(
+            listener,
+            routes.clone(),
+            stopped,
+            budget.clients(),
+        )),
+        None => tokio::spawn(stopped.map(Ok)),
+    };
     let resp = resp.serve(&config, &security, &starting, budget.clients());
-    info!(node = id, %http, "starting");
+    let shown_http = if config.serves_http { http.to_string() } else { "none".to_owned() };
+    info!(node = id, http = %shown_http, "starting");
     let start = async {
         import_redis_files(&config).await.map_err(|failure| match &failure.hint {
             Some(hint) => anyhow!("{}; {hint}", failure.message()),
@@ -139,7 +148,7 @@ async fn serve(
     };
     resp.attach(&node);
     routes.build();
-    info!(node = id, %http, "serving");
+    info!(node = id, http = %shown_http, "serving");
     let clients = ClientListeners { http: serving, stop_http: stop, resp };
     let report = tokio::spawn(startup_report::report_until_ready(node.clone(), banner));
     let served = shutdown::serve_until_stopped(clients, &node, signals, budget).await;

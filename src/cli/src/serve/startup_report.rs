@@ -116,11 +116,10 @@ pub(super) fn banner(config: &Config, http: SocketAddr) -> String {
     }
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     let console = format!("{url}/console");
-    rows.extend([
-        ("HTTP API", url),
-        ("Console", console),
-        ("Data directory", data_dir.display().to_string()),
-    ]);
+    if config.serves_http {
+        rows.extend([("HTTP API", url), ("Console", console)]);
+    }
+    rows.push(("Data directory", data_dir.display().to_string()));
     let rows: Vec<String> = rows.iter().map(|(label, text)| format!("  {label:<16}{text}")).collect();
     format!("\nQuorate node {} is ready.\n\n{}\n", config.id, rows.join("\n"))
 }

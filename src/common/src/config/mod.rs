@@ -43,6 +43,12 @@ pub struct Config {
     pub http: SocketAddr,
     /// The listen address for peer connections.
     pub peer: SocketAddr,
+    /// False if the setting `http` is `none`. Nothing listens at that address then.
+    #[serde(skip)]
+    pub serves_http: bool,
+    /// False if the setting `peer` is `none`. The node then stays a cluster of one.
+    #[serde(skip)]
+    pub accepts_peers: bool,
     /// The listen address of the standalone Redis port, or `None` if disabled. On this port any node serves
     /// any key.
     pub resp: Option<SocketAddr>,
@@ -210,6 +216,8 @@ impl Default for Config {
             advertise_peer: None,
             advertise_resp: None,
             advertise_resp_cluster: None,
+            serves_http: true,
+            accepts_peers: true,
             resp_others: Vec::new(),
             resp_consistency: Consistency::Linearizable,
             ordered_pipelines: true,

@@ -87,6 +87,12 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
         expect <= 1 || seeds >= 1,
         format!("--bootstrap-expect {expect} needs --seeds: the peer addresses of its nodes"),
     );
+    require(
+        errors,
+        config.accepts_peers || expect <= 1 && seeds == 0,
+        "a node of a cluster needs a peer port, but --peer is none, as it is by default with Redis's configuration; set \
+         --peer (QUORATE_PEER)",
+    );
     require(errors, expect <= NODES_MAX, format!("--bootstrap-expect must be at most {NODES_MAX}"));
     require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
     let (groups, nodes) = (config.groups as usize, expect.clamp(1, NODES_MAX));

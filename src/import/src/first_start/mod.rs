@@ -140,6 +140,7 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
     let private = Config {
         data_dir: config.data_dir.join(PARTIAL),
         peer: unused_port,
+        accepts_peers: false,
         memory_max: import_memory_max(config),
         maxmemory_policy: if files.has_commands { EvictionPolicy::None } else { config.maxmemory_policy },
         ..config.clone()

@@ -148,6 +148,11 @@ impl Transport {
         Ok(Self { shared: Arc::new(TransportShared::bind(config, tuning).await?) })
     }
 
+    /// Closes the listener before any peer is accepted, for a node that has none.
+    pub fn refuse_peers(&self) {
+        *self.shared.listener.lock() = None;
+    }
+
     /// Starts to accept peers. Only the first call has an effect, and none after [`Self::shutdown`].
     pub fn serve(&self, handler: Arc<dyn Handler>) {
         let shared = &self.shared;

@@ -82,17 +82,23 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "http",
-        value: "[IP:]PORT",
+        value: "[IP:]PORT|none",
         default: Some("127.0.0.1:7070"),
         help: "Listen address of the HTTP API",
-        apply: |s, t| assign(&mut s.node.http, listen_address(t)),
+        apply: |s, t| {
+            s.node.serves_http = t != "none";
+            assign(&mut s.node.http, parsers::address_or_unused(t))
+        },
     },
     Setting {
         name: "peer",
-        value: "[IP:]PORT",
+        value: "[IP:]PORT|none",
         default: Some("127.0.0.1:7170"),
-        help: "Listen address for connections from other nodes",
-        apply: |s, t| assign(&mut s.node.peer, listen_address(t)),
+        help: "Listen address for connections from other nodes; none is only for a single node",
+        apply: |s, t| {
+            s.node.accepts_peers = t != "none";
+            assign(&mut s.node.peer, parsers::address_or_unused(t))
+        },
     },
     Setting {
         name: "resp",

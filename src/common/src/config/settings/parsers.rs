@@ -51,6 +51,11 @@ pub(super) fn address_or_none(text: &str) -> Result<Option<SocketAddr>, String> 
     if text.is_empty() || text == "none" { Ok(None) } else { listen_address(text).map(Some) }
 }
 
+/// Parses the address of a listener that the cluster metadata always names. For `none`, that is port 0.
+pub(super) fn address_or_unused(text: &str) -> Result<SocketAddr, String> {
+    listen_address(if text == "none" { "0" } else { text })
+}
+
 /// Parses addresses that are separated by commas. Returns each with whether it begins with `-`, for optional.
 pub(super) fn further_addresses(text: &str) -> Result<Vec<(SocketAddr, bool)>, String> {
     let mut addresses = Vec::new();
