@@ -144,7 +144,9 @@ def check_old_data(client, files):
         ("dbsize", "3007"),
     ]:
         client.expect(command, reply)
-    assert IS_REFERENCE or digests(files) == files, "a file of Redis has changed"
+    if not IS_REFERENCE:
+        kept = [Path(re.sub(r"/(dump\.rdb$|appendonlydir(?=/))", r"/\1.before-quorate", str(file))) for file in files]
+        assert list(digests(kept).values()) == list(files.values()), "a file of Redis has changed"
 
 
 def no_command():

@@ -313,14 +313,14 @@ async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
     let (manifest, fifo) = (fs::read_to_string(dir.path().join(MANIFEST)).unwrap(), "appendonlydir/fifo");
     fs::write(dir.path().join(MANIFEST), format!("{manifest}file fifo seq 2 type i\n")).unwrap();
     assert!(Command::new("mkfifo").arg(dir.path().join(fifo)).status().unwrap().success());
-    let server = RedisServer::start(command(dir.path(), ""));
+    let server = RedisServer::start(command(dir.path(), "--appendonly yes"));
     // This returns once the import has opened the FIFO. Its read then blocks.
     let writer = fs::File::create(dir.path().join(fifo)).unwrap();
     assert!(!dir.path().join("node.json").exists());
     drop((server, writer));
 
     fs::write(dir.path().join(MANIFEST), &manifest).unwrap();
-    let server = RedisServer::start(command(dir.path(), ""));
+    let server = RedisServer::start(command(dir.path(), "--appendonly yes"));
     let increment = async || Some(Redis::connect(server.resp).await.call("INCR n").await);
     let first =
         eventually("a reply", async || increment().await.filter(|reply| !reply.starts_with("-LOADING")))
@@ -332,16 +332,72 @@ async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
     fs::create_dir(dir.path().join("import.complete")).unwrap();
     fs::rename(dir.path().join("node.json"), dir.path().join("import.complete/node.json")).unwrap();
     for expected in [":3", ":4"] {
-        let server = RedisServer::start(command(dir.path(), ""));
+        let server = RedisServer::start(command(dir.path(), "--appendonly yes"));
         assert_eq!(server.ready().await.call("INCR n").await, expected);
     }
-    assert_eq!(fs::read(dir.path().join("appendonlydir/base.rdb")).unwrap(), dump("regular_set"));
+    let kept = dir.path().join("appendonlydir.before-quorate/base.rdb");
+    assert_eq!(fs::read(kept).unwrap(), dump("regular_set"));
 
     // A Redis has used the directory since.
-    let base = fs::File::options().append(true).open(dir.path().join("appendonlydir/base.rdb")).unwrap();
-    base.set_modified(base.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(3600))
-        .unwrap();
-    RedisServer::start(command(dir.path(), "")).wait_for_log("is newer than the node");
+    write_append_only_dir(dir.path(), &dump("regular_set"), b"");
+    assert!(refusal(command(dir.path(), "--appendonly yes")).contains("move the file away"));
+}
+
+#[tokio::test]
+async fn abandoned_append_only_file_is_not_imported() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    write_append_only_dir(dir.path(), &dump("regular_set"), b"");
+    let server = RedisServer::start(command(dir.path(), "--appendonly no"));
+    server.wait_for_log("the node starts empty");
+    assert_eq!(server.ready().await.call("DBSIZE").await, ":0");
+}
+
+#[tokio::test]
+async fn saves_write_the_dump_that_a_backup_job_copies() {
+    let [dir, restored] = [(); 2].map(|()| quorate_test_dir::tempdir().unwrap());
+    let file = dir.path().join("dump.rdb");
+    fs::write(&file, dump("regular_set")).unwrap();
+    let server = RedisServer::start(command(dir.path(), ""));
+    let mut redis = server.ready().await;
+    assert!(!file.exists(), "the imported dump is outdated");
+    assert_eq!(fs::read(dir.path().join("dump.rdb.before-quorate")).unwrap(), dump("regular_set"));
+    assert_eq!(redis.call("CONFIG GET dbfilename").await, r#"["dbfilename", "dump.rdb"]"#);
+
+    let background_save = async |redis: &mut Redis| {
+        assert_eq!(redis.call("BGSAVE").await, "+Background saving started");
+        eventually("the save ends", async || {
+            let info = Redis::connect(server.resp).await.call("INFO persistence").await;
+            info.contains("rdb_bgsave_in_progress:0").then_some(info)
+        })
+        .await
+    };
+    redis.call("SET k yesterday").await;
+    assert!(background_save(&mut redis).await.contains("rdb_last_bgsave_status:ok"));
+    let older = fs::read(&file).unwrap();
+    assert!(older.starts_with(b"REDIS0010"));
+
+    let in_the_way = dir.path().join("dump.rdb.tmp");
+    fs::create_dir(&in_the_way).unwrap();
+    assert!(background_save(&mut redis).await.contains("rdb_last_bgsave_status:err"));
+    assert!(redis.call("SAVE").await.starts_with("-ERR the dump was not written"));
+    assert_eq!(redis.call("SET k today").await, "+OK");
+    assert_eq!(fs::read(&file).unwrap(), older);
+    fs::remove_dir(in_the_way).unwrap();
+
+    for command in ["HSET h a 1", "HEXPIRE h 3600 FIELDS 1 a", "SAVE"] {
+        assert!(!redis.call(command).await.starts_with('-'), "{command}");
+    }
+    drop(server);
+    fs::copy(&file, restored.path().join("dump.rdb")).unwrap();
+    for dir in [&dir, &restored] {
+        let server = RedisServer::start(command(dir.path(), ""));
+        let mut redis = server.ready().await;
+        assert_eq!(redis.call("GET k").await, r#""today""#);
+        assert_eq!(redis.call("DBSIZE").await, ":3");
+    }
+
+    fs::write(&file, older).unwrap();
+    assert!(refusal(command(dir.path(), "")).contains("delete node.json, log and snapshots"));
 }
 
 #[test]
@@ -354,7 +410,7 @@ fn node_does_not_start_without_all_of_the_data() {
     ] {
         let dir = quorate_test_dir::tempdir().unwrap();
         fs::write(dir.path().join(file), content).unwrap();
-        let log = refusal(command(dir.path(), ""));
+        let log = refusal(command(dir.path(), "--appendonly yes"));
         assert!(log.contains(reason) && log.contains("--import-files none"), "{log}");
         assert!(!dir.path().join("node.json").exists());
     }

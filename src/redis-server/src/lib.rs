@@ -46,11 +46,13 @@ mod transaction;
 mod waiting;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use blocking::BlockedQueues;
 use client_registry::Clients;
+use futures_util::future::BoxFuture;
 use metrics::RespMetrics;
 use metrics::latency_spikes::LatencySpikes;
 use pubsub::Broker;
@@ -72,6 +74,9 @@ pub use quorate_commands::command_info::changed_keys;
 pub struct Resp {
     shared: Arc<RespShared>,
 }
+
+/// Writes a node's data to the file of `--dbfilename`. The error says why it has not.
+pub type DumpWriter = fn(ClusterNode, PathBuf) -> BoxFuture<'static, Result<(), String>>;
 
 /// The state that all connections share.
 #[derive(Debug)]
@@ -96,6 +101,7 @@ struct RespShared {
     /// For each transaction whose messages wait in that buffer, a channel that ends when they leave it.
     delayed_messages: parking_lot::Mutex<BTreeMap<u64, tokio::sync::oneshot::Receiver<()>>>,
     tracker: Arc<Tracker>,
+    dump_writer: OnceLock<DumpWriter>,
     started_at: Instant,
     /// Differs after every restart, which is how clients detect one.
     run_id: String,
@@ -125,10 +131,17 @@ impl Resp {
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),
             delayed_messages: parking_lot::Mutex::default(),
+            dump_writer: OnceLock::new(),
             started_at: Instant::now(),
             run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),
         });
         Self { shared }
+    }
+
+    /// Makes `SAVE` and `BGSAVE` write the file of `--dbfilename`. The exporter is in a crate above this one.
+    pub fn with_dump_writer(self, writer: DumpWriter) -> Self {
+        self.shared.dump_writer.get_or_init(|| writer);
+        self
     }
 
     /// Registers the server with `node`, so that the node exposes its metrics and can execute Redis commands

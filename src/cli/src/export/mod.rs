@@ -1,5 +1,6 @@
 //! `quorate export`: writes a point-in-time copy of keys, for use by other tools.
 
+mod dump;
 mod rdb;
 
 use std::fs::{File, Permissions};
@@ -17,7 +18,7 @@ use quorate_cli_base::command_context::ApiSession;
 use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_base::output::{Output, warn};
 use quorate_cli_base::progress;
-use quorate_cli_base::progress::{Progress, Unit};
+use quorate_cli_base::progress::{Counter, Progress, Unit};
 use quorate_client::ApiRequest;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_commands::protocol::encode;
@@ -27,6 +28,7 @@ use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, 
 use quorate_state::map::CopiedKey;
 use tempfile::NamedTempFile;
 
+pub(crate) use self::dump::write_dump;
 use self::rdb::{RdbExport, RdbServer};
 use crate::redis_commands::replace_key;
 use crate::redis_databases::DatabaseSelection;
@@ -44,7 +46,7 @@ enum ExportFormat {
     Redis,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct ExportArgs {
     /// Export only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
@@ -107,47 +109,70 @@ async fn export(
     let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     let response = session.client.inner().open(&request).await;
     let mut response = response.map_err(read_failed)?;
-    let (mut reader, mut encoder) = (BackupReader::default(), None);
-    let mut pages = PageReader::default();
-    let broken = |reason: String| Failure::unavailable("The export was interrupted", reason);
+    let mut export = Export::new(args.clone(), progress.counter.clone());
     while let Some(chunk) = response.frame().await {
-        let chunk = chunk.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
-        reader.push(&chunk);
-        while let Some(frame) = reader.next_frame().map_err(|error| broken(error.to_string()))? {
-            let mut out = Vec::new();
+        let mut out = Vec::new();
+        let warnings = export.push(&chunk.map_err(broken)?.into_data().unwrap_or_default(), &mut out)?;
+        write(&mut session.output, &out)?;
+        if warnings.is_some() || session.output.closed {
+            warnings.iter().flatten().for_each(|warning| warn(warning));
+            return Ok(());
+        }
+    }
+    Err(broken("the cluster ended the connection"))
+}
+
+/// Turns a backup stream into the bytes of an export.
+struct Export {
+    args: ExportArgs,
+    scanned: Counter,
+    reader: BackupReader,
+    pages: PageReader,
+    encoder: Option<Encoder>,
+}
+
+impl Export {
+    fn new(args: ExportArgs, scanned: Counter) -> Self {
+        Self { args, scanned, reader: BackupReader::default(), pages: PageReader::default(), encoder: None }
+    }
+
+    /// Encodes the next bytes of the stream. At its end, returns the warnings for the user.
+    fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> Result<Option<Vec<String>>, Failure> {
+        self.reader.push(chunk);
+        while let Some(frame) = self.reader.next_frame().map_err(broken)? {
             match frame {
                 BackupFrame::Head(head) => {
                     let head: BackupHead = parse(&head)?;
-                    progress.counter.set_total(head.stored_keys);
-                    encoder = Some(Encoder::start(&mut out, args, &head)?);
+                    self.scanned.set_total(head.stored_keys);
+                    self.encoder = Some(Encoder::start(out, &self.args, &head)?);
                 }
                 BackupFrame::Page(page) => {
-                    for record in pages.read(&page).map_err(|error| broken(error.to_string()))? {
-                        progress.counter.add(1);
+                    for record in self.pages.read(&page).map_err(broken)? {
+                        self.scanned.add(1);
                         if let BackupRecord::Key(BackupKey { copied, .. }) = record
-                            && copied.key.user_key().starts_with(args.prefix.as_bytes())
-                            && let Some(encoder) = &mut encoder
+                            && copied.key.user_key().starts_with(self.args.prefix.as_bytes())
+                            && let Some(encoder) = &mut self.encoder
                         {
-                            encoder.put(&mut out, copied)?;
+                            encoder.put(out, copied)?;
                         }
                     }
                 }
                 BackupFrame::End(_) => {
-                    pages.finish().map_err(|error| broken(error.to_string()))?;
-                    if let Some(Encoder::Rdb(rdb)) = encoder {
-                        rdb.finish(&mut out);
-                    }
-                    return Ok(write(&mut session.output, &out)?);
+                    self.pages.finish().map_err(broken)?;
+                    return Ok(Some(match self.encoder.take() {
+                        Some(Encoder::Rdb(rdb)) => rdb.finish(out),
+                        _ => Vec::new(),
+                    }));
                 }
                 BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),
             }
-            write(&mut session.output, &out)?;
-            if session.output.closed {
-                return Ok(());
-            }
         }
+        Ok(None)
     }
-    Err(broken("the cluster ended the connection".into()))
+}
+
+fn broken(reason: impl ToString) -> Failure {
+    Failure::unavailable("The export was interrupted", reason.to_string())
 }
 
 fn write_to_stdout(output: &mut Output, bytes: &[u8]) -> io::Result<()> {

@@ -7,7 +7,6 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_cli_base::error::Failure;
-use quorate_cli_base::output::warn;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_state::command::Content;
 use quorate_state::map::Entry;
@@ -42,6 +41,8 @@ pub(super) struct RdbExport {
     taken_ms: u64,
     /// The namespaces in which the backup had keys, whether they are selected or not.
     seen: BTreeSet<NamespaceId>,
+    /// Whether a key has failed because the format has no field TTLs.
+    pub(super) needs_field_ttls: bool,
 }
 
 impl RdbExport {
@@ -65,7 +66,14 @@ impl RdbExport {
                 .put_library(out, &BASE64_STANDARD.decode(&library.code).map_err(Failure::invalid_response)?);
         }
         let names = head.namespaces.iter().map(|(id, saved)| (*id, saved.name.clone())).collect();
-        Ok(Self { writer, selection, names, taken_ms: head.taken_ms, seen: BTreeSet::new() })
+        Ok(Self {
+            writer,
+            selection,
+            names,
+            taken_ms: head.taken_ms,
+            seen: BTreeSet::new(),
+            needs_field_ttls: false,
+        })
     }
 
     /// Writes a decompressed entry, if its namespace is selected.
@@ -84,26 +92,27 @@ impl RdbExport {
             deadline_ms: entry.deadline,
         };
         self.writer.put_key(out, &key).map_err(|error| {
+            self.needs_field_ttls = true;
             let detail = format!("\"{}\" in database {database}: {error}", shown_key(&key.key));
             Failure::error("A key cannot be exported", detail)
                 .hint("add --rdb-for redis-7.4 or --rdb-for valkey-9, or remove the field TTLs with HPERSIST")
         })
     }
 
-    /// Writes the end of the file, and warns about what a server needs in order to have all keys.
-    pub(super) fn finish(self, out: &mut Vec<u8>) {
+    /// Writes the end of the file. Returns warnings about what a server needs in order to have all keys.
+    pub(super) fn finish(self, out: &mut Vec<u8>) -> Vec<String> {
         self.writer.finish(out);
+        let mut warnings = Vec::new();
         for (id, name) in self.names.iter().filter(|(id, _)| self.seen.contains(id)) {
-            if let Some(warning) = left_out_warning(self.selection, *id, name) {
-                warn(&warning);
-            }
+            warnings.extend(left_out_warning(self.selection, *id, name));
         }
         let last = self.seen.iter().filter_map(|id| self.selection.database_of(*id)).max();
         if let Some(last) = last.filter(|last| *last >= REDIS_DATABASES_DEFAULT) {
-            warn(&format!(
+            warnings.push(format!(
                 "The dump has database {last}. Redis loads it only with `databases {}` or more.",
                 last + 1
             ));
         }
+        warnings
     }
 }

@@ -102,7 +102,7 @@ pub(super) const DIRECTIVES: &[Row] = &[
         "`tls-cert`, `tls-key`, `tls-ca` and `tls-client-auth`, if there is a `tls-port`",
     ),
     combined("dir", "`data-dir`, and the directory of relative paths"),
-    combined("dbfilename appenddirname appendfilename", "`import-files`"),
+    combined("dbfilename appendonly appenddirname appendfilename", "`import-files` and `dbfilename`"),
     combined("include", "The directives in the included files"),
     mapped("maxmemory", "memory-max", unless_zero),
     mapped("maxmemory-policy", "maxmemory-policy", keyword),
@@ -113,7 +113,7 @@ pub(super) const DIRECTIVES: &[Row] = &[
     mapped("loglevel", "log", log_level),
     mapped("availability-zone", "zone", text),
     unnecessary(
-        "appendonly appendfsync stop-writes-on-bgsave-error no-appendfsync-on-rewrite \
+        "appendfsync stop-writes-on-bgsave-error no-appendfsync-on-rewrite \
          auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc aof-load-truncated \
          aof-load-corrupt-tail-max-size aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble \
          rdbchecksum rdbcompression rdb-del-sync-files rdb-save-incremental-fsync rdb-version-check",

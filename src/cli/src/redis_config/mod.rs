@@ -23,8 +23,6 @@ pub(crate) use self::translation::Translation;
 use crate::config::{Sources, as_toml, invalid_config};
 use crate::{serve, version_and_docs};
 
-/// The names under which the binary takes the arguments of Redis.
-const SERVER_NAMES: [&str; 2] = ["redis-server", "valkey-server"];
 /// The variable with directives that precede all others. The image uses it to change a default, as Redis's image does.
 const DEFAULTS_VARIABLE: &str = "QUORATE_REDIS_DEFAULTS";
 
@@ -45,8 +43,16 @@ pub(crate) struct FromRedisArgs {
 
 /// Returns whether the binary was invoked under the name of a Redis server.
 pub(crate) fn is_invoked_as_server() -> bool {
+    is_invoked_as("redis-server") || is_invoked_as_valkey()
+}
+
+pub(crate) fn is_invoked_as_valkey() -> bool {
+    is_invoked_as("valkey-server")
+}
+
+fn is_invoked_as(name: &str) -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).file_name().is_some_and(|name| SERVER_NAMES.iter().any(|known| name == *known))
+    Path::new(&program).file_name().is_some_and(|own| own == name)
 }
 
 /// Runs the binary as `redis-server`.

@@ -19,7 +19,7 @@ Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of 
 - There is no peer port unless `QUORATE_PEER` is set, because it needs no password. The HTTP port is on loopback and has the same users.
   With `port 0` and a Unix socket it is off too, unless `QUORATE_HTTP` is set: `unixsocketperm` could not protect it.
 - `proto-max-bulk-len` can only lower `value-max`.
-- `appendonly` still decides which file a new node imports if it finds both a dump and an append-only file.
+- `appendonly` only decides whether a new node imports an append-only file. The node writes none.
 ";
 
 /// Returns the page without its heading.

@@ -112,7 +112,7 @@ fn users_become_the_lines_of_an_acl_file() {
 
 #[test]
 fn appendonly_decides_which_file_is_imported_first() {
-    assert_eq!(config("dbfilename d.rdb", "").import_files[0], Path::new("d.rdb"));
+    assert_eq!(config("dbfilename d.rdb", "").import_files, [Path::new("d.rdb")]);
     assert_eq!(
         config("appendonly yes\nappenddirname a", "").import_files[0],
         Path::new("a/appendonly.aof.manifest")

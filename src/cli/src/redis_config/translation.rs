@@ -246,7 +246,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// If both kinds of file exist, the one that Redis would load is imported. The other may be much older.
+    /// The files that Redis would load are imported. The others may be much older.
     fn import_files(&mut self) -> Result<(), String> {
         let names = ["dbfilename", "appenddirname", "appendfilename"];
         if let Some(name) =
@@ -259,11 +259,12 @@ impl<'a> Translator<'a> {
         let logs = format!("{}/{log}.manifest,{log}", self.value("appenddirname").unwrap_or("appendonlydir"));
         let files = match self.value("appendonly").unwrap_or("no").to_ascii_lowercase().as_str() {
             "yes" => format!("{logs},{dump}"),
-            "no" => format!("{dump},{logs}"),
+            "no" => dump.to_owned(),
             _ => return Err(self.problem("appendonly", "expected yes or no")),
         };
         let directive = names.into_iter().chain(["appendonly"]).find_map(|name| self.last(name));
         self.set("import-files", Some(files), directive);
+        self.set("dbfilename", Some(dump.to_owned()), self.last("dbfilename"));
         Ok(())
     }
 

@@ -95,7 +95,7 @@ impl RespListeners {
         starting: &Starting,
         grace_period: Duration,
     ) -> RespServing {
-        let resp = Resp::new(config.clone(), starting.clone());
+        let resp = Resp::new(config.clone(), starting.clone()).with_dump_writer(crate::export::write_dump);
         let (stop, stopping) = watch::channel(false);
         let mut listeners = JoinSet::new();
         for (port_kind, listener) in self.bound {

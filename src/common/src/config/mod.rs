@@ -163,6 +163,8 @@ pub struct Config {
     pub notify_keyspace_events: KeyspaceEventFlags,
     /// The data files of Redis, relative to `data_dir`. A new single node imports the first that exists.
     pub import_files: Vec<PathBuf>,
+    /// The dump that `SAVE` and `BGSAVE` write, relative to `data_dir`, if any.
+    pub dbfilename: Option<PathBuf>,
     /// How long a node may be down before its replicas are replaced on other nodes, in ms.
     pub replace_after: u64,
     /// The memory limit for this node's maps and log, in bytes. Above it, writes fail with `quota-exceeded`.
@@ -264,6 +266,7 @@ impl Default for Config {
             import_files: ["appendonlydir/appendonly.aof.manifest", "appendonly.aof", "dump.rdb"]
                 .map(PathBuf::from)
                 .to_vec(),
+            dbfilename: None,
             replace_after: 300_000,
             memory_max: 4 << 30,
             client_memory_max: 0,

@@ -3,11 +3,12 @@
 //!
 //! A private node, which no client or peer knows, loads the files into a subdirectory. Renaming that subdirectory commits the
 //! import, and its contents then move up into the data directory. A crash before the rename repeats the import, and a crash
-//! after it repeats only the move. The files of Redis are only read.
+//! after it repeats only the move. The files of Redis are only read, and then renamed.
 
 mod command_log;
 mod deadline_shift;
 mod loader;
+mod old_files;
 mod redis_files;
 
 use std::fs::{self, File};
@@ -38,7 +39,7 @@ const COMPLETE: &str = "import.complete";
 /// Imports the first of `--import-files` that exists, if the node is new. Call this before the node starts.
 ///
 /// # Errors
-/// If there is such a file but not all of its data can be imported. The node must then not start.
+/// If not all data of that file can be imported, or if an older node finds one that it has not written. The node must then not start.
 pub async fn import_redis_files(config: &Config) -> Result<(), Failure> {
     let config = config.clone();
     blocking::run(move || import_once(&config)).await.map_err(io::Error::other)?
@@ -57,12 +58,24 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         if data_dir.join(PARTIAL).exists() {
             fs::remove_dir_all(data_dir.join(PARTIAL)).map_err(in_data_dir)?;
         }
-        let Some(files) = files_to_import(config).map_err(with_remedy)? else { return Ok(()) };
+        let stored = quorate_node::stored_node(data_dir).map_err(|error| failed(format!("{error:#}")))?;
+        // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at first.
+        if stored.is_some_and(|node| node.in_cluster) {
+            return old_files::refuse_foreign(config);
+        }
+        let Some(files) = files_to_import(config, stored.is_some()).map_err(with_remedy)? else {
+            return old_files::set_aside(config, data_dir);
+        };
         // Dropping its runtime ends all tasks of the private node, which releases its memory and its files.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(load_into_private_node(config, &files)).map_err(with_remedy)?;
         drop(runtime);
         fs::rename(data_dir.join(PARTIAL), data_dir.join(COMPLETE)).map_err(in_data_dir)?;
+        // Otherwise a power loss could undo the import, but not the renaming of its files.
+        File::open(data_dir).and_then(|dir| dir.sync_all()).map_err(in_data_dir)?;
+    }
+    if data_dir.join(COMPLETE).join("node.json").exists() {
+        old_files::set_aside(config, &data_dir.join(COMPLETE))?;
     }
     move_into_place(data_dir).map_err(in_data_dir)
 }
@@ -79,15 +92,9 @@ fn lock(data_dir: &Path) -> io::Result<File> {
     }
 }
 
-fn files_to_import(config: &Config) -> Result<Option<RedisFiles>, Failure> {
-    let stored = quorate_node::stored_node(&config.data_dir).map_err(|error| failed(format!("{error:#}")))?;
-    // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at first.
-    if stored.is_some_and(|node| node.in_cluster) {
-        warn_of_newer_files(config);
-        return Ok(None);
-    }
+fn files_to_import(config: &Config, has_started_before: bool) -> Result<Option<RedisFiles>, Failure> {
     let Some(files) = RedisFiles::find(&config.data_dir, &config.import_files)? else {
-        warn_of_unused_dump(config, None);
+        warn_of_unused_files(config, None);
         return Ok(None);
     };
     let file = files.name.display();
@@ -95,7 +102,7 @@ fn files_to_import(config: &Config) -> Result<Option<RedisFiles>, Failure> {
         warn!(%file, "not importing the data of Redis: this node joins a cluster, and gets the data of that cluster");
         return Ok(None);
     }
-    if config.bootstrap_expect > 1 || !config.seeds.is_empty() || stored.is_some() {
+    if config.bootstrap_expect > 1 || !config.seeds.is_empty() || has_started_before {
         return Err(failed(format!(
             "{file}: only a new single node imports it. Start this node without --seeds and --bootstrap-expect, and \
              add the others afterwards. If it has been started before, first delete node.json, log and snapshots from \
@@ -105,29 +112,17 @@ fn files_to_import(config: &Config) -> Result<Option<RedisFiles>, Failure> {
     Ok(Some(files))
 }
 
-/// Warns if a Redis has used the directory since the node was created, as after a trial of Quorate and a return to Redis.
-fn warn_of_newer_files(config: &Config) {
-    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
-    let Some(created) = modified(&config.data_dir.join("node.json")) else { return };
-    let Ok(Some(files)) = RedisFiles::find(&config.data_dir, &config.import_files) else { return };
-    if files.paths.iter().any(|path| modified(path).is_some_and(|modified| modified > created)) {
-        warn!(
-            file = %files.name.display(),
-            "this file of Redis is newer than the node, and is not imported: the node serves its own data. To replace \
-             that with the file's, stop the node and delete node.json, log and snapshots from its data directory"
-        );
-    }
-}
-
-/// Warns if the node starts empty beside a dump, because the configuration selects other files. Redis would do the same.
-fn warn_of_unused_dump(config: &Config, imported: Option<&RedisFiles>) {
-    let dump = config.data_dir.join("dump.rdb");
-    if !config.import_files.is_empty() && dump.exists() && imported.is_none_or(|files| files.name != dump) {
-        warn!(
-            file = %dump.display(),
-            "the node starts empty: dbfilename or appendonly selects other files than this dump. To copy its keys, \
-             run `quorate import`"
-        );
+/// Warns if the node starts empty beside data of Redis, because the configuration selects other files. Redis would do the same.
+fn warn_of_unused_files(config: &Config, imported: Option<&RedisFiles>) {
+    for file in Config::default().import_files.iter().map(|name| config.data_dir.join(name)) {
+        if !config.import_files.is_empty() && file.exists() && imported.is_none_or(|files| files.name != file)
+        {
+            warn!(
+                file = %file.display(),
+                "the node starts empty: dbfilename or appendonly selects other files than this one. To import it, \
+                 correct them, and delete node.json, log and snapshots from the data directory"
+            );
+        }
     }
 }
 
@@ -166,7 +161,7 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         );
     }
     if keys == 0 {
-        warn_of_unused_dump(config, Some(files));
+        warn_of_unused_files(config, Some(files));
     }
     if bytes > config.memory_max {
         let (used, limit) = (format_bytes(bytes), format_bytes(config.memory_max));

@@ -44,6 +44,9 @@ pub struct NodeIdentity {
     /// What the node's configuration gave when it last started, or `None` before its first start in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configured: Option<Configured>,
+    /// The [fingerprints](super::dump_fingerprint) of the files of Redis that the node has written or has seen before.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub known_dumps: BTreeSet<String>,
 }
 
 /// The values of a node's configuration that the cluster stores too, so that the next start can tell which have changed.
@@ -136,6 +139,7 @@ impl IdentityFile {
             diverged: BTreeMap::new(),
             recovery: None,
             configured: None,
+            known_dumps: BTreeSet::new(),
         };
         let file = Self { path, identity };
         file.save(&file.identity)?;
@@ -190,6 +194,11 @@ impl IdentityFile {
     /// Durably records the configuration that has been applied.
     pub fn set_configured(&mut self, configured: Configured) -> anyhow::Result<()> {
         self.set(NodeIdentity { configured: Some(configured), ..self.identity.clone() })
+    }
+
+    /// Durably replaces [`NodeIdentity::known_dumps`].
+    pub fn set_known_dumps(&mut self, known_dumps: BTreeSet<String>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { known_dumps, ..self.identity.clone() })
     }
 
     /// Replaces the operator's repairs. The change is durable on return.

@@ -31,7 +31,7 @@ use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
 use saves::Saves;
-pub use saves::{SaveError, SaveStatus};
+pub use saves::{SaveError, SaveStatus, dump_fingerprint};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 

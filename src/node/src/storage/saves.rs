@@ -1,8 +1,14 @@
-//! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`.
+//! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`. With
+//! `--dbfilename`, a save also writes a dump.
 
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_base::{GroupId, task};
 use quorate_util::clock::wall_ms;
 use tokio::sync::oneshot;
@@ -24,6 +30,9 @@ pub enum SaveError {
         /// What went wrong.
         reason: String,
     },
+    /// The dump was not written. The previous one is unchanged.
+    #[error("the dump was not written: {0}")]
+    Dump(String),
     /// The save was cancelled.
     #[error("the node stopped before its snapshots were complete")]
     Stopped,
@@ -32,8 +41,8 @@ pub enum SaveError {
 /// The state of this node's saves.
 #[derive(Debug, Clone, Copy)]
 pub struct SaveStatus {
-    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. At first it is the
-    /// time at which the node started.
+    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. With a dump, only
+    /// saves count. At first it is the time at which the node started.
     pub saved_ms: u64,
     /// How long the current save has been running, if there is one.
     pub running_for: Option<Duration>,
@@ -76,11 +85,13 @@ impl Saves {
 
 impl Storage {
     /// Starts a save in the background, and returns a future of its result. Dropping the future does not stop the save.
+    /// `dump` runs after the snapshots.
     ///
     /// # Errors
     /// [`SaveError::InProgress`] if a save is running.
     pub fn start_save(
         self: &Arc<Self>,
+        dump: Option<BoxFuture<'static, Result<(), String>>>,
     ) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
         let oldest_ms = self.oldest_snapshot_ms();
         let mut saves = self.saves.lock();
@@ -92,15 +103,21 @@ impl Storage {
         saves.count += 1;
         let (done, result) = oneshot::channel();
         let storage = self.clone();
-        task::spawn(async move { drop(done.send(storage.save().await)) });
+        task::spawn(async move { drop(done.send(storage.save(dump).await)) });
         Ok(async { result.await.unwrap_or(Err(SaveError::Stopped)) })
     }
 
-    async fn save(&self) -> Result<(), SaveError> {
+    async fn save(&self, dump: Option<BoxFuture<'static, Result<(), String>>>) -> Result<(), SaveError> {
         let mut result = Ok(());
         for replica in self.replicas.all() {
             let taken = self.take_snapshot(&replica).await;
             result = result.and(taken.map_err(|reason| SaveError::Snapshot { group: replica.id(), reason }));
+        }
+        if let Some(dump) = dump
+            && let Err(reason) = dump.await
+        {
+            tracing::error!(reason, "the dump was not written");
+            result = Err(SaveError::Dump(reason));
         }
         let mut saves = self.saves.lock();
         saves.last_took = saves.started_at.take().map(|started_at| started_at.elapsed());
@@ -123,7 +140,40 @@ impl Storage {
         SaveStatus { saved_ms, running_for, last_took, has_failed, count, changes, log_bytes }
     }
 
+    /// Returns the time of the oldest snapshot, or 0 if snapshots do not count as a save. A backup job that waits for
+    /// `LASTSAVE` would otherwise copy the previous dump.
     fn oldest_snapshot_ms(&self) -> u64 {
-        self.data_groups().map(|group| self.snapshots.saved_ms(group.id())).min().unwrap_or(0)
+        let times = self.data_groups().map(|group| self.snapshots.saved_ms(group.id()));
+        times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(0)
     }
+
+    /// Renames a synced file to `dump`, so that the next start knows whichever of the two a crash leaves. Blocks on the
+    /// disk.
+    ///
+    /// # Errors
+    /// If the file cannot be recorded or renamed.
+    pub fn replace_dump(&self, finished: &Path, dump: &Path) -> anyhow::Result<()> {
+        let (old, new) = (dump_fingerprint(dump).ok(), dump_fingerprint(finished)?);
+        let mut known = self.identity.lock().identity.known_dumps.clone();
+        known.insert(new.clone());
+        self.identity.lock().set_known_dumps(known.clone())?;
+        fs::rename(finished, dump)?;
+        File::open(dump.parent().unwrap_or(dump))?.sync_all()?;
+        // An operator who puts the older dump back expects it to be loaded, and must learn that it is not.
+        known.retain(|fingerprint| *fingerprint == new || Some(fingerprint) != old.as_ref());
+        self.identity.lock().set_known_dumps(known)
+    }
+}
+
+/// Returns the length and the end of a file of Redis. A dump ends with its checksum.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn dump_fingerprint(path: &Path) -> io::Result<String> {
+    let file = File::open(path)?;
+    let len = file.metadata()?.len();
+    let mut end = [0; 8];
+    let start = len.saturating_sub(end.len() as u64);
+    file.read_exact_at(&mut end[..(len - start) as usize], start)?;
+    Ok(format!("{len}-{:016x}", u64::from_le_bytes(end)))
 }

@@ -157,7 +157,7 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "lastsave", 1, "1.0.0", "Get the Unix time of this node's last snapshots.")
-            .differs("Automatic snapshots count too, once every data group on the node has taken one."),
+            .differs("Automatic snapshots count too, once every data group on the node has taken one, unless the node writes dumps."),
         ServerCommand::Lastsave,
     ),
     (
@@ -249,7 +249,8 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "save", 1, "1.0.0", "Take snapshots of this node's replicas.").with(&[NoMulti]).differs(
-            "Writes no RDB file, and does not block other clients. A snapshot shortens the next start; writes are \
+            "Writes a dump only with --dbfilename, which is set when the node runs as redis-server. Does not block \
+             other clients. A snapshot shortens the next start; writes are \
              durable without it. Use `quorate backup` for a copy of the data.",
         ),
         ServerCommand::Save,

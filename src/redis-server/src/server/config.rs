@@ -81,7 +81,7 @@ fn table(call: &Call<'_>) -> SettingTable {
     let authenticator = call.node.authenticator();
     let has_password =
         authenticator.subscribe().borrow().get(DEFAULT_USER).is_some_and(|user| !user.accepts_any_password());
-    vec![
+    let mut table = vec![
         (
             PUBSUB_DEFAULT,
             text(if authenticator.has_all_channels() { "allchannels" } else { "resetchannels" }),
@@ -113,7 +113,13 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("timeout", config.timeout.to_string()),
         (TRACKED_MAX, call.shared.tracker.keys_max().to_string()),
         ("unixsocket", config.unixsocket.as_ref().map(|path| path.display().to_string()).unwrap_or_default()),
-    ]
+    ];
+    // Backup scripts find the dump with these two.
+    if let Some(name) = &config.dbfilename {
+        let dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
+        table.extend([("dbfilename", name.display().to_string()), ("dir", dir.display().to_string())]);
+    }
+    table
 }
 
 fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {

@@ -16,7 +16,15 @@ pub(super) async fn save(call: &Call<'_>) -> Value {
 }
 
 async fn save_now(call: &Call<'_>) -> Result<(), SaveError> {
-    call.node.storage().start_save()?.await
+    start_save(call)?.await
+}
+
+fn start_save(call: &Call<'_>) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
+    let config = &call.shared.config;
+    let dump = call.shared.dump_writer.get().zip(config.dbfilename.as_ref());
+    call.node
+        .storage()
+        .start_save(dump.map(|(write, name)| write(call.node.clone(), config.data_dir.join(name))))
 }
 
 /// `BGSAVE [SCHEDULE]`. In Redis, the option defers the save until the log has been rewritten. Here nothing defers it.
@@ -26,7 +34,7 @@ pub(super) fn bgsave(call: &Call<'_>) -> Value {
         [option] if is_keyword(option, "schedule") => {}
         _ => return syntax_error(),
     }
-    call.node.storage().start_save().map_or_else(Value::err, |_| Value::Simple("Background saving started"))
+    start_save(call).map_or_else(Value::err, |_| Value::Simple("Background saving started"))
 }
 
 pub(super) fn lastsave(call: &Call<'_>) -> Value {
@@ -54,7 +62,7 @@ pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
         }));
     }
     if save && let Err(error) = save_after_others(call).await {
-        tracing::error!(%error, force, "SHUTDOWN SAVE could not take the snapshots");
+        tracing::error!(%error, force, "SHUTDOWN SAVE could not save");
         if !force {
             return Err(Value::err("Errors trying to SHUTDOWN. Check logs."));
         }

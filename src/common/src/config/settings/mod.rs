@@ -260,6 +260,7 @@ pub const SETTINGS: &[Setting] = &[
     redis::MAXMEMORY_POLICY,
     redis::NOTIFY_KEYSPACE_EVENTS,
     redis::IMPORT_FILES,
+    redis::DBFILENAME,
     Setting {
         name: "replace-after",
         value: "TIME",

@@ -70,7 +70,14 @@ pub(super) const IMPORT_FILES: Setting = Setting {
     name: "import-files",
     value: "FILE,…|none",
     default: Some("appendonlydir/appendonly.aof.manifest,appendonly.aof,dump.rdb"),
-    help: "Data files of Redis, relative to --data-dir. A new single node imports the first that exists, and leaves \
-         it unchanged",
+    help: "Data files of Redis, relative to --data-dir. A new single node imports the first that exists, and then \
+         renames them",
     apply: |s, t| assign(&mut s.node.import_files, Ok(files(t))),
+};
+pub(super) const DBFILENAME: Setting = Setting {
+    name: "dbfilename",
+    value: "FILE|none",
+    default: Some("none"),
+    help: "Dump in Redis's format that SAVE and BGSAVE write, relative to --data-dir",
+    apply: |s, t| assign(&mut s.node.dbfilename, text(t).map(|name| (name != "none").then(|| name.into()))),
 };
