@@ -62,7 +62,17 @@ impl ClusterNode {
         let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
         let (security, loads) = (Security::default(), SnapshotPreloads::begin(&snapshots));
         let client_memory = Arc::default();
-        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
+        let opened = Opened {
+            identity,
+            transport,
+            security,
+            log,
+            snapshots,
+            loads,
+            disk,
+            generation: None,
+            client_memory,
+        };
         Self::start_with(config, http, opened, &StartProgress::default()).await
     }
 

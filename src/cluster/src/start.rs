@@ -19,7 +19,7 @@ use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_node::Node;
 use quorate_node::UserSettings;
-use quorate_node::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
+use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
 use quorate_node::watch::keyspace_events::publish_keyspace_events;
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_util::clock::boot_ns;
@@ -47,6 +47,7 @@ pub(crate) struct Opened {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) loads: SnapshotPreloads,
     pub(crate) disk: DiskMonitor,
+    pub(crate) generation: Option<Generation>,
     pub(crate) client_memory: Arc<ClientMemory>,
 }
 
@@ -59,6 +60,7 @@ impl ClusterNode {
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
         count_panics();
+        let generation = Generation::check(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         anyhow::ensure!(
             identity.identity.recovery.as_ref().is_none_or(|recovery| recovery.is_applied),
@@ -81,8 +83,11 @@ impl ClusterNode {
             transport.refuse_peers();
         }
         let (log, snapshots, loads) = open_stores(&config, in_cluster, progress.clone()).await?;
+        generation.advance();
+        let generation = Some(generation);
         let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
-        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
+        let opened =
+            Opened { identity, transport, security, log, snapshots, loads, disk, generation, client_memory };
         Self::start_with(config, http, opened, &progress).await
     }
 
@@ -93,7 +98,8 @@ impl ClusterNode {
         opened: Opened,
         progress: &StartProgress,
     ) -> anyhow::Result<Self> {
-        let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
+        let Opened { identity, transport, security, log, snapshots, loads, disk, generation, client_memory } =
+            opened;
         client_memory.set_limit(config.client_bytes());
         let plan = config.memory_plan();
         let raft = settings(config.heartbeat, config.election_min, config.election_max);
@@ -126,7 +132,7 @@ impl ClusterNode {
         };
         let user_settings = UserSettings::load(&config)?;
         let stored_identity = identity.identity.clone();
-        let storage = Storage::new(Arc::new(config), deps, identity, disk);
+        let storage = Storage::new(Arc::new(config), deps, identity, disk, generation);
         let control = ControlPlane::new(Node::new(storage, security, user_settings, client_memory), me);
         let status = control.status.clone();
         control.node.register_metrics(move || status.metrics());

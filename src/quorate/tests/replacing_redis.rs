@@ -344,6 +344,35 @@ async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
 }
 
 #[tokio::test]
+async fn archive_that_is_unpacked_over_the_volume_stops_the_start() {
+    let [dir, archive] = [(); 2].map(|()| quorate_test_dir::tempdir().unwrap());
+    let copy = |from: &Path, to: &Path| {
+        assert!(Command::new("cp").arg("-R").arg(from.join(".")).arg(to).status().unwrap().success());
+    };
+    // Without a dump, only the node's own files can show the mixture.
+    let command = |dir: &Path| {
+        let mut command = command(dir, "");
+        command.env("QUORATE_DBFILENAME", "none");
+        command
+    };
+    let run = async |dir: &Path, commands: &[&str]| {
+        let server = RedisServer::start(command(dir));
+        let mut redis = server.ready().await;
+        let mut reply = String::new();
+        for command in commands {
+            reply = redis.call(command).await;
+        }
+        reply
+    };
+    run(dir.path(), &["SET k archived"]).await;
+    copy(dir.path(), archive.path());
+    assert_eq!(run(dir.path(), &["SET k saved", "SAVE", "SET k latest"]).await, "+OK");
+    copy(archive.path(), dir.path());
+    assert!(refusal(command(dir.path())).contains("files from different moments"));
+    assert_eq!(run(archive.path(), &["GET k"]).await, r#""archived""#);
+}
+
+#[tokio::test]
 async fn abandoned_append_only_file_is_not_imported() {
     let dir = quorate_test_dir::tempdir().unwrap();
     write_append_only_dir(dir.path(), &dump("regular_set"), b"");

@@ -24,6 +24,7 @@ use quorate_common::config::online::EVICTION_POLICY;
 use quorate_common::config::resource_plan::VALUE_COPIES;
 use quorate_common::config::units::format_bytes;
 use quorate_common::namespace::EvictionPolicy;
+use quorate_node::storage::Generation;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -61,6 +62,8 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         let stored = quorate_node::stored_node(data_dir).map_err(|error| failed(format!("{error:#}")))?;
         // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at first.
         if stored.is_some_and(|node| node.in_cluster) {
+            // An unpacked archive also makes the latest dump look foreign, but needs another remedy.
+            Generation::check(data_dir).map_err(|error| Failure::error(error.to_string(), ""))?;
             return old_files::refuse_foreign(config);
         }
         let Some(files) = files_to_import(config, stored.is_some()).map_err(with_remedy)? else {

@@ -3,6 +3,7 @@
 mod disk_monitor;
 mod disk_usage;
 mod frozen_views;
+mod generation;
 pub mod identity;
 mod memory_charge;
 mod replica_registry;
@@ -19,6 +20,7 @@ use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, Shortage};
 pub use disk_usage::{free_bytes, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
+pub use generation::Generation;
 pub use identity::{ClusterMembership, Configured, IdentityFile, NodeIdentity, PendingRecovery};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
@@ -86,6 +88,8 @@ pub struct Storage {
     pub disk: DiskMonitor,
     /// The schedule and the statistics of snapshots.
     pub snapshots: Snapshots,
+    /// `None` if the stores are simulated.
+    generation: Option<Generation>,
     saves: Mutex<Saves>,
     /// The views that clients, backups and migrations are reading.
     pub views: FrozenViews,
@@ -113,7 +117,13 @@ pub struct Storage {
 
 impl Storage {
     /// Creates the storage of a node, without opening any replica.
-    pub fn new(config: Arc<Config>, deps: GroupDeps, identity: IdentityFile, disk: DiskMonitor) -> Self {
+    pub fn new(
+        config: Arc<Config>,
+        deps: GroupDeps,
+        identity: IdentityFile,
+        disk: DiskMonitor,
+        generation: Option<Generation>,
+    ) -> Self {
         Self {
             id: config.id,
             config: ArcSwap::new(config.clone()),
@@ -124,6 +134,7 @@ impl Storage {
             identity: Mutex::new(identity),
             disk,
             snapshots: Snapshots::default(),
+            generation,
             saves: Mutex::new(Saves::new()),
             views: FrozenViews::default(),
             repairing: Mutex::default(),

@@ -252,6 +252,9 @@ impl Storage {
 
     /// Takes a snapshot of a replica. The error says why there is none.
     pub(super) async fn take_snapshot(&self, group: &Group) -> Result<(), String> {
+        if let Some(generation) = self.generation.clone() {
+            blocking::run(move || generation.advance()).await.map_err(|error| error.to_string())?;
+        }
         let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
         let taking = group.snapshots().take(started + whole_state_timeout(map_bytes));
