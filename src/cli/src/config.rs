@@ -82,6 +82,11 @@ impl Sources {
         let stored = stored.map_err(|error| invalid_config(format!("{error:#}")))?;
         node_defaults::apply(&mut settings.node, is_given, stored).map_err(invalid_config)?;
         let mut found = problems(&settings.node);
+        if settings.otlp_endpoint.is_some() && !cfg!(feature = "otlp") {
+            found.push(
+                "--otlp-endpoint needs a binary with OpenTelemetry: cargo build --features otlp".to_owned(),
+            );
+        }
         for name in settings.node.disabled_commands.iter().filter(|name| !is_command(name)) {
             found.push(format!(
                 "`{name}` cannot be disabled, because it is not the name of a command; correct it"
@@ -277,6 +282,13 @@ advertise-http  -      default
             assert!(text.contains(HIDDEN) && !text.contains("hunter2"), "{text}");
         }
         assert!(dump(Format::Raw, &given).parse::<toml::Table>().is_err());
+    }
+
+    #[test]
+    fn validation_refuses_an_otlp_endpoint_that_the_build_cannot_use() {
+        let flags = Flags(vec![("id", "1".to_owned()), ("otlp-endpoint", "http://a:4318".to_owned())]);
+        let sources = Sources { config: None, redis_config: None, redis_arguments: None, flags };
+        assert_eq!(sources.settings(&Translation::default()).is_ok(), cfg!(feature = "otlp"));
     }
 
     #[test]

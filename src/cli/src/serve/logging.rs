@@ -58,15 +58,10 @@ fn export(settings: &Settings, runtime: &Handle) -> Result<Option<(SpanExporter,
     settings.otlp_endpoint.as_ref().map(started).transpose()
 }
 
+/// The settings of such a build have no endpoint.
 #[cfg(not(feature = "otlp"))]
-fn export(settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
-    match settings.otlp_endpoint {
-        None => Ok(None),
-        Some(_) => Err(Failure::usage(
-            "--otlp-endpoint is not supported by this binary",
-            "it was built without OpenTelemetry: cargo build --features otlp".to_owned(),
-        )),
-    }
+fn export(_settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
+    Ok(None)
 }
 
 fn parse(filter: &str) -> Result<Targets, String> {
