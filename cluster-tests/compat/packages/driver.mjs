@@ -157,7 +157,9 @@ const errorKinds = [
 
 async function serve(request) {
   try {
-    return { id: request.id, ok: await operations[request.op](request) };
+    const execute = () => operations[request.op](request);
+    const result = request.copies ? Promise.all(Array.from({ length: request.copies }, execute)) : execute();
+    return { id: request.id, ok: await result };
   } catch (error) {
     const kind = errorKinds.find(([type]) => error instanceof type)?.[1] ?? "other";
     return { id: request.id, error: kind, message: String(error) };

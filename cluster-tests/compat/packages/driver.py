@@ -70,6 +70,8 @@ def cache_options():
 def connect(library, mode):
     """Creates a client of `redis` or `redis.asyncio`."""
     addresses = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in CONFIG["addresses"])]
+    if CONFIG.get("has_default_client"):
+        return library.Redis(host=addresses[0][0], port=addresses[0][1])
     timeout = CONFIG.get("timeout_ms", 10_000) / 1000
     timeouts = {"socket_timeout": timeout, "socket_connect_timeout": timeout}
     options = {"max_connections": CONCURRENCY_MAX, **timeouts}
@@ -239,12 +241,17 @@ class AsyncDriver:
         return medians(samples)
 
 
+async def execute(driver, request):
+    if copies := request.pop("copies", None):
+        return await asyncio.gather(*(execute(driver, request) for _ in range(copies)))
+    if isinstance(driver, SyncDriver):
+        return await asyncio.to_thread(getattr(driver, request["op"]), request)
+    return await getattr(driver, request["op"])(request)
+
+
 async def respond(driver, request):
     try:
-        if isinstance(driver, SyncDriver):
-            reply = {"ok": await asyncio.to_thread(getattr(driver, request["op"]), request)}
-        else:
-            reply = {"ok": await getattr(driver, request["op"])(request)}
+        reply = {"ok": await execute(driver, request)}
     except Exception as error:
         reply = {"error": ERRORS.get(type(error), "other"), "message": f"{type(error).__name__}: {error}"}
     print(json.dumps({"id": request["id"], **reply}), flush=True)

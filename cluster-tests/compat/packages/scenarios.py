@@ -109,6 +109,15 @@ async def simultaneous_misses_cause_one_load(s):
 
 
 @scenario
+async def five_hundred_callers_cause_one_load_with_the_default_connection_pool(s):
+    a = await s.driver(ports=[s.target.port(s.target.nodes[0])], has_default_client=True)
+    s.loads_return("value")
+    for count, fail_open in enumerate([False, True], 1):
+        equal(await a.get(s.name(count), copies=500, fail_open=fail_open), ["value"] * 500)
+        s.expect_loads(count)
+
+
+@scenario
 async def waiters_have_a_deadline_and_do_not_poll(s):
     a = await s.driver()
     await s.take_lease(s.key)

@@ -43,3 +43,8 @@ def classify(error: Exception) -> Exception:
     unavailable = CacheUnavailable(f"the cache is unavailable: {str(error) or type(error).__name__}")
     unavailable.__cause__ = error
     return unavailable
+
+
+def is_pool_full(error: Exception) -> bool:
+    """Older versions of redis-py have no class for this error. The command has not been sent."""
+    return type(error).__name__ == "MaxConnectionsError" or str(error) == "Too many connections"

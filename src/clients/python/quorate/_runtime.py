@@ -4,14 +4,17 @@ of `ThreadRuntime` block instead of suspending, so `run` can execute that logic 
 import asyncio
 import contextlib
 import inspect
+import random
 import threading
 from collections.abc import Callable, Coroutine, Hashable, Sequence
+from time import monotonic
 from typing import Any, TypeAlias, TypeVar, cast
 
-from ._errors import classify
+from ._errors import classify, is_pool_full
 
 T = TypeVar("T")
 Command: TypeAlias = Sequence[object]
+_POOL_PAUSE_SECONDS = (0.002, 0.1)  # The first and the longest pause before a full pool is tried again.
 _tasks: set[asyncio.Task[Any]] = set()  # The event loop keeps only weak references to tasks.
 
 
@@ -30,34 +33,51 @@ def _raw(command: Command) -> dict[str, bool]:
 class Runtime:
     event: Callable[[], Any] = asyncio.Event
 
-    def __init__(self, client: Any, timeout: float | None) -> None:
+    def __init__(self, client: Any, timeout: float) -> None:
         if inspect.iscoroutinefunction(client.execute_command) == isinstance(self, ThreadRuntime):
             raise TypeError("wrong client: use quorate.Cache with redis, and quorate.asyncio.Cache with redis.asyncio")
         self._client = client
-        self._timeout: float | None = timeout
+        self._timeout = timeout
         self.scope: Hashable = object()  # Caches with equal scopes share their loads.
         # A blocking command must return before the client takes the silence for a failure.
         socket_timeout: float | None = client.get_connection_kwargs().get("socket_timeout")
-        self.block_seconds: float = min(1, (timeout or 2) / 2, (socket_timeout or 2) / 2)
+        self.block_seconds: float = min(1, timeout / 2, (socket_timeout or 2) / 2)
 
     async def send(self, *command: object) -> Any:
         """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
         try:
-            return await self._complete(self._client.execute_command(*command, **_raw(command)))
+            return await self._call(lambda: self._client.execute_command(*command, **_raw(command)))
         except Exception as error:
             return classify(error)
 
     async def batch(self, commands: Sequence[Command]) -> list[Any]:
         if len(commands) <= 1:
             return [await self.send(*command) for command in commands]
-        try:
+
+        def execute() -> Any:
             pipeline = self._client.pipeline(transaction=False)
             for command in commands:
                 pipeline.execute_command(*command, **_raw(command))
-            replies = await self._complete(pipeline.execute(raise_on_error=False))
+            return pipeline.execute(raise_on_error=False)
+
+        try:
+            replies = await self._call(execute)
         except Exception as error:
             replies = [error] * len(commands)
         return [classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
+
+    async def _call(self, start: Callable[[], Any]) -> Any:
+        """Waits for a free connection. The default pool of redis-py raises instead, although the cache is available."""
+        deadline = monotonic() + self._timeout
+        pause, pause_max = _POOL_PAUSE_SECONDS
+        while True:
+            try:
+                return await self._complete(start())
+            except Exception as error:
+                if not is_pool_full(error) or monotonic() >= deadline:
+                    raise
+            await self.wait(self.event(), random.uniform(pause / 2, pause))
+            pause = min(2 * pause, pause_max)
 
     async def _complete(self, call: Any) -> Any:
         async with asyncio.timeout(self._timeout):

@@ -50,6 +50,7 @@ struct Request {
     fail_open: bool,
     lossy: bool,
     count: usize,
+    copies: usize,
 }
 
 /// The kind of an error in the driver's protocol, and its message.
@@ -139,6 +140,11 @@ impl Driver {
         let guard = self.locks.lock().get(&request.handle).cloned().unwrap_or_default();
         let no_lock = || Failure("other", format!("no lock has the handle {}", request.handle));
         match request.op.as_str() {
+            "get" if request.copies > 0 => {
+                let cache = self.cache_for(request);
+                let calls = (0..request.copies).map(|_| cache.get_or_load(key, load_one));
+                return Ok(json!(futures_util::future::try_join_all(calls).await?));
+            }
             "get" => {
                 let value = self.cache_for(request).get_or_load(key, load_one).await?;
                 return Ok(if request.lossy { json!(format!("{value:?}")) } else { json!(value) });
