@@ -63,6 +63,7 @@ class Proxy:
         self.misses = 0
         self.sent = bytearray()
         self.silent = False
+        self.dropped = 0
         self.writers = set()
         self.delay_next_reply = False
         self.delayed = {}
@@ -97,7 +98,9 @@ class Proxy:
     async def pump(self, reader, forward, destination):
         try:
             while data := await reader.read(1 << 16):
-                if not self.silent:
+                if self.silent:
+                    self.dropped += 1
+                else:
                     forward(data)
         except ConnectionError:
             pass

@@ -7,7 +7,7 @@ completes it. Where time must pass, another caller waits until its deadline, whi
 import json
 import time
 
-from compat.packages.harness import LONG_MS, SHORT_MS, equal, until
+from compat.packages.harness import LONG_MS, SHORT_MS, equal, step, until
 
 SCENARIOS = []
 FAILOVER_SCENARIOS = []
@@ -578,6 +578,31 @@ async def failing_open_stores_nothing_even_if_the_cache_returns(s):
     await s.expect_stored(s.key, None)
     s.loads_return("value")
     equal(uncached, await (await s.driver()).get(s.name("cached"), lossy=True), "the uncached result")
+
+
+@scenario
+async def failing_open_stops_waiting_for_the_cache_until_it_returns(s):
+    a = await s.driver(timeout_ms=TIMEOUT_MS)
+    await a.send("delete", keys=[s.key])
+    a.proxy.silent = True
+    s.loads_return("value")
+    await all_return([a.get(s.name(index), fail_open=True) for index in range(3)], "value")
+    dropped_before = a.proxy.dropped
+    for _ in range(10):
+        equal(await a.get(s.name("bypassed"), fail_open=True), "value")
+        equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
+    # Only the probe sends anything. Each call that waited would send its request, or the handshake of a connection.
+    messages = a.proxy.dropped - dropped_before
+    assert messages < 10, f"20 calls sent {messages} messages after three failures"
+    await a.get(s.key).raises("unavailable")
+    a.proxy.silent = False
+    a.proxy.drop_connections()
+
+    async def use_until_stored():
+        while not await s.command("EXISTS", s.key):
+            equal(await a.get(s.key, fail_open=True), "value")
+
+    await step(use_until_stored(), "the cache to be used again")
 
 
 @scenario

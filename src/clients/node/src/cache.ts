@@ -185,6 +185,7 @@ export class Cache {
 
   /** Reads the key, or returns undefined to fail open. With `wait`, it waits for another caller's lease to end. */
   #read(key: string, call: Settings, wait?: Wait): Promise<Reply | undefined> {
+    if (call.failOpen && this.#transport.hasOutage()) return Promise.resolve(undefined);
     const name = this.#prefix + key;
     const command: Command = ["CACHE.GET", name, "FILL", `${this.#leaseMs}`];
     if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);

@@ -10,6 +10,9 @@ const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 400;
 /** Longer than the backoff, so that a waiter finds the connection that was opened for it. */
 const IDLE_MS = 500;
+/** The circuit breaker opens after this many failures in a row. */
+const FAILURES_MAX = 3;
+const PROBE_INTERVAL_MS = 250;
 
 export type Command = [name: string, ...args: (string | Buffer)[]];
 export type Wait = { deadline: number; attempt: number };
@@ -19,12 +22,31 @@ type OnLate<T> = (reply: T) => void;
 /** Sends commands with a timeout, and keeps blocking commands off the application's connection. */
 export class Transport {
   readonly #idle = new Map<Adapter, NodeJS.Timeout>();
+  #failures = 0;
+  #probeAfter = 0;
 
   /** `budget` is the number of duplicates that may still be opened. */
   constructor(private readonly shared: Adapter, private readonly timeoutMs: number, private budget: number) {}
 
   send<T>(key: string | undefined, command: Command, onLate?: OnLate<T>, wait?: Wait): Promise<T> {
-    return wait ? this.#wait(key, command, wait, onLate) : this.#limit(this.shared.send<T>(key, command), onLate);
+    if (wait) return this.#wait(key, command, wait, onLate);
+    const reply = this.#limit(this.shared.send<T>(key, command), onLate);
+    reply.then(
+      () => (this.#failures = 0),
+      (error) => (this.#failures = error instanceof CacheUnavailable ? this.#failures + 1 : 0),
+    );
+    return reply;
+  }
+
+  /** Returns whether the latest commands have failed. It then probes the cache in the background. */
+  hasOutage(): boolean {
+    if (this.#failures < FAILURES_MAX) return false;
+    if (performance.now() >= this.#probeAfter) {
+      this.#probeAfter = Infinity;
+      const probe = async () => this.send(undefined, ["PING"]);
+      void probe().catch(ignore).then(() => (this.#probeAfter = performance.now() + PROBE_INTERVAL_MS));
+    }
+    return true;
   }
 
   /** Repeats a command whose key was busy: with `WAIT` if a duplicate is free, and otherwise after a backoff. */

@@ -64,6 +64,8 @@ class Read:
     leases: dict[str, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
 
     async def request(self, keys: list[str]) -> dict[str, Any]:
+        if self.settings.fail_open and (outage := self.runtime.outage()):
+            return dict.fromkeys(keys, outage)
         commands = [("CACHE.GET", key, *self.settings.read_arguments) for key in keys]
         return dict(zip(keys, await self.runtime.batch(commands)))
 

@@ -10,7 +10,8 @@ from collections.abc import Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, TypeAlias, TypeVar, cast
 
-from ._errors import classify, is_pool_full
+from ._breaker import Breaker
+from ._errors import CacheUnavailable, classify, is_pool_full
 
 T = TypeVar("T")
 Command: TypeAlias = Sequence[object]
@@ -39,6 +40,7 @@ class Runtime:
         self._client = client
         self._timeout = timeout
         self.scope: Hashable = object()  # Caches with equal scopes share their loads.
+        self.breaker = Breaker()
         # A blocking command must return before the client takes the silence for a failure.
         socket_timeout: float | None = client.get_connection_kwargs().get("socket_timeout")
         self.block_seconds: float = min(1, timeout / 2, (socket_timeout or 2) / 2)
@@ -46,9 +48,11 @@ class Runtime:
     async def send(self, *command: object) -> Any:
         """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
         try:
-            return await self._call(lambda: self._client.execute_command(*command, **_raw(command)))
+            reply = await self._call(lambda: self._client.execute_command(*command, **_raw(command)))
         except Exception as error:
-            return classify(error)
+            reply = classify(error)
+        self.breaker.record(not isinstance(reply, CacheUnavailable))
+        return reply
 
     async def batch(self, commands: Sequence[Command]) -> list[Any]:
         if len(commands) <= 1:
@@ -64,7 +68,21 @@ class Runtime:
             replies = await self._call(execute)
         except Exception as error:
             replies = [error] * len(commands)
-        return [classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
+        results = [classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
+        self.breaker.record(not all(isinstance(result, CacheUnavailable) for result in results))
+        return results
+
+    def outage(self) -> CacheUnavailable | None:
+        """Returns an error if the latest requests have failed. It then probes the cache in the background."""
+        if not self.breaker.is_open():
+            return None
+        if self.breaker.begin_probe(self._timeout):
+            self.spawn(self._probe())
+        return CacheUnavailable("the cache is unavailable: its latest requests have failed")
+
+    async def _probe(self) -> None:
+        await self.send("PING")
+        self.breaker.end_probe()
 
     async def _call(self, start: Callable[[], Any]) -> Any:
         """Waits for a free connection. The default pool of redis-py raises instead, although the cache is available."""

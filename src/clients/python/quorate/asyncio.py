@@ -49,7 +49,8 @@ class Cache:
         if not isinstance(key, str):
             raise TypeError(f"invalid key {key!r}: expected a str, not {type(key).__name__}")
         settings = self._settings(**options)
-        reply = await self._runtime.send("CACHE.GET", key, *settings.read_arguments)
+        outage = self._runtime.outage() if settings.fail_open else None
+        reply: Any = outage or await self._runtime.send("CACHE.GET", key, *settings.read_arguments)
         if not isinstance(reply, Exception) and reply[1] == 0:
             return cast(T, settings.loads(reply[0]))
 

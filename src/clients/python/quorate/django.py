@@ -10,6 +10,9 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache
 
 from . import Cache, WaitTimeout
+from ._breaker import Breaker
+
+_breakers: dict[tuple[str, str], Breaker] = {}
 
 
 class QuorateCache(RedisCache):
@@ -29,8 +32,10 @@ class QuorateCache(RedisCache):
             dumps=lambda box: encode(serializer.dumps(box[0])), loads=lambda data: (serializer.loads(data),)
         )
         quorate = Cache(client, serializer=boxed, **self._quorate_options)
-        # Django creates a backend for each thread, and these must share their loads.
-        quorate._cache._runtime.scope = (self._servers[0], repr(self._options))
+        # Django creates a backend for each thread, and these must share their loads and their failures.
+        runtime = quorate._cache._runtime
+        runtime.scope = scope = (self._servers[0], repr(self._options))
+        runtime.breaker = _breakers.setdefault(scope, runtime.breaker)
         return quorate
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:

@@ -22,6 +22,8 @@ pub(super) enum Lookup {
     Granted(FillLease, Option<Bytes>),
     /// The key is missing, and another caller is loading it.
     Busy,
+    /// The caller must load the key without the cache.
+    Bypassed,
 }
 
 /// The durations of the same names in [`super::Cache`], and how long the server waits for another caller's load.

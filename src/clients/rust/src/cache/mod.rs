@@ -3,6 +3,7 @@
 //! A fill lease elects that caller in the cluster, and a flight lets the other callers of this process wait for it without
 //! requests of their own. The packages for Python and Node.js follow the same steps.
 
+mod circuit_breaker;
 mod fill_lease;
 mod flights;
 mod serializer;
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
+use self::circuit_breaker::CircuitBreaker;
 use self::fill_lease::{FillLease, Lookup};
 use self::flights::{FlightResult, Flights, Role};
 pub use self::serializer::{Json, Serializer, SerializerError};
@@ -75,6 +77,7 @@ pub enum LoadError<E> {
 pub struct Cache<S = Json> {
     client: Client,
     flights: Arc<Flights>,
+    breaker: Arc<CircuitBreaker>,
     serializer: S,
     options: Options,
 }
@@ -124,7 +127,7 @@ impl Cache {
             load_max: Duration::from_secs(300),
             fail_open: false,
         };
-        Self { client, flights: Arc::default(), serializer: Json, options }
+        Self { client, flights: Arc::default(), breaker: Arc::default(), serializer: Json, options }
     }
 }
 
@@ -174,14 +177,15 @@ impl<S: Clone> Cache<S> {
     }
 
     /// Chooses whether a caller runs its loader if the cache is unavailable. It then stores nothing. The default is an error.
+    /// After three failures in a row, it does so without waiting for the cache, until a probe succeeds.
     pub fn fail_open(&self, fail_open: bool) -> Self {
         self.with(|options| options.fail_open = fail_open)
     }
 
     /// Replaces the format of the values.
     pub fn serializer<N>(&self, serializer: N) -> Cache<N> {
-        let Self { client, flights, options, .. } = self.clone();
-        Cache { client, flights, serializer, options }
+        let Self { client, flights, breaker, options, .. } = self.clone();
+        Cache { client, flights, breaker, serializer, options }
     }
 
     fn with(&self, change: impl FnOnce(&mut Options)) -> Self {
@@ -253,6 +257,7 @@ impl<S> Cache<S> {
                         loads.push(Load { key, lease: Some(lease), cached })
                     }
                     Ok(Lookup::Busy) => drop(busy.insert(key)),
+                    Ok(Lookup::Bypassed) => loads.push(Load { key, lease: None, cached: None }),
                     Err(error) if !error.is_unavailable() => return Err(LoadError::Client(error)),
                     Err(_) if self.options.fail_open => loads.push(Load { key, lease: None, cached: None }),
                     Err(error) => return Err(LoadError::Unavailable(error)),
@@ -364,13 +369,13 @@ impl<S> Cache<S> {
     }
 
     async fn look_up(&self, key: &str, wait: Duration) -> Result<Lookup, ClientError> {
-        let Options { lease, load_max, refresh, .. } = self.options;
-        fill_lease::look_up(
-            &self.client,
-            &self.flights,
-            key,
-            fill_lease::Times { lease, load_max, refresh, wait },
-        )
-        .await
+        let Options { lease, load_max, refresh, fail_open, .. } = self.options;
+        if fail_open && self.breaker.is_open(&self.client) {
+            return Ok(Lookup::Bypassed);
+        }
+        let times = fill_lease::Times { lease, load_max, refresh, wait };
+        let lookup = fill_lease::look_up(&self.client, &self.flights, key, times).await;
+        self.breaker.record(&lookup);
+        lookup
     }
 }

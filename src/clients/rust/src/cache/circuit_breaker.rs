@@ -1,0 +1,48 @@
+//! A circuit breaker (Nygard, "Release It!"), with which calls that fail open stop waiting for an unavailable cache.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Method;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::{ApiRequest, Client, ClientError};
+
+/// It opens after this many failures in a row.
+const FAILURES_MAX: u32 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct CircuitBreaker {
+    failures: Mutex<u32>,
+    /// Locked during a probe and the pause after it.
+    probing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl CircuitBreaker {
+    pub(super) fn record<T>(&self, result: &Result<T, ClientError>) {
+        let mut failures = self.failures.lock();
+        *failures = if result.as_ref().is_err_and(ClientError::is_unavailable) {
+            failures.saturating_add(1)
+        } else {
+            0
+        };
+    }
+
+    /// Returns whether the latest requests have failed. It then probes the cache in the background.
+    pub(super) fn is_open(self: &Arc<Self>, client: &Client) -> bool {
+        if *self.failures.lock() < FAILURES_MAX {
+            return false;
+        }
+        if let Ok(probing) = self.probing.clone().try_lock_owned() {
+            let (breaker, client) = (self.clone(), client.clone());
+            tokio::spawn(async move {
+                breaker.record(&client.call(&ApiRequest::new(Method::GET, "/readyz")).await);
+                sleep(PROBE_INTERVAL).await;
+                drop(probing);
+            });
+        }
+        true
+    }
+}
