@@ -497,6 +497,14 @@ async def failed_batch_releases_all_its_leases(s):
 
 
 @scenario
+async def batch_that_is_loaded_by_id_raises_and_caches_no_absence(s):
+    a = await s.driver()
+    s.loader = lambda load: load.returns_many({"42": "row"})
+    await a.get_many([s.name(42)]).raises("other")
+    await expect_released(s, s.name(42))
+
+
+@scenario
 async def failed_batch_stops_waiting_for_its_other_keys(s):
     a = await s.driver()
     failing, abandoned, busy = (s.name(index) for index in range(3))

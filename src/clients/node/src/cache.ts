@@ -2,6 +2,7 @@ import { Adapter, type RedisClient } from "./clients.js";
 import { ignoreUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
 import { Holder } from "./lock.js";
+import { CACHE_OPTIONS, LOCK_OPTIONS } from "./options.js";
 import { callable, integer, invalid, list, record, serialize, settings, text, ttl } from "./options.js";
 import type { CacheOptions, LoadOptions, LockOptions, Serializer, Settings, Tags } from "./options.js";
 import { type Command, Transport, type Wait } from "./transport.js";
@@ -44,7 +45,7 @@ export class Cache {
   readonly #flights = new Map<string, Flight>();
 
   constructor(client: RedisClient, options: CacheOptions = {}) {
-    settings(options, {});
+    settings(options, {}, CACHE_OPTIONS);
     const { leaseMs = 5000, loadMaxMs = 300_000, timeoutMs = 10_000, waitConnections = 4, serializer = json } = options;
     callable("serializer.dumps", serializer.dumps);
     callable("serializer.loads", serializer.loads);
@@ -75,7 +76,7 @@ export class Cache {
 
   /**
    * Returns the values of the keys that are not absent, in the order of `keys`. One call of the loader gets up to 500
-   * keys that no other caller is loading. A key that the loader leaves out is absent.
+   * keys that no other caller is loading. A key that the loader leaves out is absent, and any other is an error.
    */
   async getOrLoadMany<T>(
     keys: string | Iterable<string>,
@@ -107,6 +108,7 @@ export class Cache {
     callable("loader", loader);
     callable("key", options?.key);
     const { key, tags, ...rest } = options;
+    settings(rest, this.#defaults);
     return async (...args) => {
       const call = { ...rest, tags: typeof tags === "function" ? tags(...args) : tags };
       return this.getOrLoad(key(...args), () => loader(...args), call);
@@ -130,11 +132,11 @@ export class Cache {
   /** Runs `body` with the lock, and renews the lock meanwhile. Throws `LockLost` afterwards if the lock was lost. */
   async withLock<T>(name: string, options: LockOptions, body: (lock: Lock) => Awaitable<T>): Promise<T> {
     callable("body (the third argument)", body);
-    const ttlMs = integer("ttlMs", record(options).ttlMs ?? 30_000, 1);
+    const ttlMs = integer("ttlMs", record(options, LOCK_OPTIONS).ttlMs ?? 30_000, 1);
     const holder = new Holder(this.#transport, this.#prefix + text("lock name", name), ttlMs);
     const set: Lock["set"] = async (key, value, write = {}) => {
       const data = serialize(this.#serializer, value);
-      await holder.set(this.#prefix + text("key", key), data, ttl("ttlMs", record(write).ttlMs, 1));
+      await holder.set(this.#prefix + text("key", key), data, ttl("ttlMs", record(write, ["ttlMs"]).ttlMs, 1));
     };
     const waitMs = integer("waitMs", options.waitMs ?? 10_000, 0);
     return holder.run(waitMs, options.signal, () => body({ fence: holder.fence, signal: holder.lost.signal, set }));
@@ -224,12 +226,17 @@ export class Cache {
   async #load(misses: Miss[], loader: Loader, call: Settings): Promise<Map<string, unknown>> {
     let results;
     try {
-      const loaded = await loader(misses.map(({ key }) => key));
+      const requested = new Set(misses.map(({ key }) => key));
+      const loaded = await loader([...requested]);
       // A list of rows would otherwise cache every key as absent.
       if (typeof loaded !== "object" || loaded === null || Array.isArray(loaded)) {
         throw invalid("result of the loader", loaded, "a Map or an object from keys to values");
       }
       const values = loaded instanceof Map ? loaded : new Map(Object.entries(loaded));
+      // So would a result by id, in place of the key.
+      for (const key of values.keys()) {
+        if (!requested.has(key)) throw invalid("key from the loader", key, "one of the keys that it was given");
+      }
       results = misses.map((miss) => {
         const value: unknown = values.get(miss.key);
         const data = value === undefined || value === null ? null : serialize(this.#serializer, value);

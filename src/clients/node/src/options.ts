@@ -45,6 +45,11 @@ export interface LockOptions {
   signal?: AbortSignal | undefined;
 }
 
+const LOAD_OPTIONS = ["ttlMs", "refreshMs", "absentTtlMs", "waitMs", "failOpen"];
+export const CACHE_OPTIONS = [...LOAD_OPTIONS, "leaseMs", "loadMaxMs", "timeoutMs", "waitConnections", "serializer"];
+export const CALL_OPTIONS = [...LOAD_OPTIONS, "tags"];
+export const LOCK_OPTIONS = ["ttlMs", "waitMs", "signal"];
+
 /** Node.js fires a timer immediately if its delay is longer. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
 
@@ -72,9 +77,19 @@ export function text(name: string, value: string): string {
   return value;
 }
 
-export function record<T>(options: T): T {
-  if (typeof options === "object" && options !== null) return options;
-  throw invalid("options", options, "an object such as { ttlMs: 60000 }");
+/** An unknown name is an error, because `{ ttl: 1000 }` would otherwise cache for ever. */
+export function record<T>(options: T, known: readonly string[]): T {
+  if (typeof options !== "object" || options === null) {
+    throw invalid("options", options, "an object such as { ttlMs: 60000 }");
+  }
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw invalid("option", unknown, `one of ${known.join(", ")}`);
+  return options;
+}
+
+function flag(name: string, value: boolean): boolean {
+  if (typeof value !== "boolean") throw invalid(name, value, "true or false");
+  return value;
 }
 
 export function callable(name: string, value: unknown): void {
@@ -90,13 +105,13 @@ export function list(name: string, items: string | Iterable<string>): string[] {
 
 export type Settings = ReturnType<typeof settings>;
 
-export function settings(options: LoadOptions, defaults: LoadOptions) {
-  const ttlMs = ttl("ttlMs", record(options).ttlMs ?? defaults.ttlMs, 1);
+export function settings(options: LoadOptions, defaults: LoadOptions, known = CALL_OPTIONS) {
+  const ttlMs = ttl("ttlMs", record(options, known).ttlMs ?? defaults.ttlMs, 1);
   return {
     ttlMs,
     refreshMs: ttl("refreshMs", options.refreshMs ?? defaults.refreshMs, 0) ?? 0,
     absentTtlMs: ttl("absentTtlMs", options.absentTtlMs ?? defaults.absentTtlMs, 0) ?? ttlMs ?? 60_000,
     waitMs: integer("waitMs", options.waitMs ?? defaults.waitMs ?? 10_000, 0),
-    failOpen: options.failOpen ?? defaults.failOpen ?? false,
+    failOpen: flag("failOpen", options.failOpen ?? defaults.failOpen ?? false),
   };
 }

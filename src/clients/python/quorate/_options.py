@@ -44,6 +44,8 @@ class Settings:
         self.lease_ms = milliseconds("lease", options.get("lease", 5), most=60)
         self.load_max_ms = milliseconds("load_max", options.get("load_max", 300))
         self.fail_open: bool = options.get("fail_open", False)
+        if not isinstance(self.fail_open, bool):  # The string "false" would count as true.
+            raise TypeError(f"invalid fail_open {self.fail_open!r}: expected True or False")
         self.serializer: Serializer = options.get("serializer", json)
         self.read_arguments = (b"FILL", self.lease_ms) + ((b"REFRESH", self.refresh_ms) if self.refresh_ms else ())
 

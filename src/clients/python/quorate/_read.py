@@ -138,7 +138,8 @@ class Read:
         loaded = await self.loader(list(keys))
         if not isinstance(loaded, Mapping):
             raise TypeError(f"the loader returned {type(loaded).__name__}: expected a mapping from keys to values")
-        strings("key from the loader", loaded)  # A mapping by numeric id would make all keys absent.
+        if unrequested := loaded.keys() - set(keys):  # A mapping by id would make all keys absent.
+            raise ValueError(f"invalid key from the loader {unrequested.pop()!r}: expected one that it was given")
         return {key: None if (value := loaded.get(key)) is None else self.settings.dumps(value) for key in keys}
 
     async def _load_and_fill(self) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache
+from django.core.exceptions import ImproperlyConfigured
 
 from . import Cache, WaitTimeout
 from ._breaker import Breaker
@@ -21,6 +22,8 @@ class QuorateCache(RedisCache):
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         super().__init__(server, params)
         self._quorate_options = params.get("QUORATE", {})
+        if unused := self._quorate_options.keys() & {"ttl", "absent_ttl"}:
+            raise ImproperlyConfigured(f"the option {unused.pop()!r} of QUORATE would have no effect: set TIMEOUT")
 
     @cached_property
     def _quorate(self: Any) -> Cache:

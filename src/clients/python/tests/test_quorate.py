@@ -140,6 +140,7 @@ class SyncTests(unittest.TestCase):
             "invalid ttl '5'": lambda: cache.get_or_load(key, fail, ttl="5"),
             "invalid wait nan": lambda: cache.get_or_load(key, fail, wait=float("nan")),
             "unknown option 'ttl_ms'": lambda: cache.get_or_load(key, fail, ttl_ms=5),
+            "invalid fail_open 'false'": lambda: cache.get_or_load(key, fail, fail_open="false"),
             "unknown option 'tags'": lambda: quorate.Cache(self.client, tags="a"),
             "invalid tag 42": lambda: cache.get_or_load(key, fail, tags=[42]),
             "invalid tag b'a'": lambda: cache.invalidate(b"a"),

@@ -68,7 +68,7 @@ impl From<LoadError<ClientError>> for Failure {
             LoadError::Unavailable(error) | LoadError::Client(error) => error.into(),
             LoadError::Load(_) | LoadError::SharedLoad(_) => Self("load", error.to_string()),
             LoadError::WaitTimeout { .. } => Self("wait-timeout", error.to_string()),
-            LoadError::Serializer(_) => Self("other", error.to_string()),
+            LoadError::Serializer(_) | LoadError::UnrequestedKey(_) => Self("other", error.to_string()),
         }
     }
 }

@@ -53,6 +53,9 @@ pub enum LoadError<E> {
         /// How long this caller waited.
         wait: Duration,
     },
+    /// The loader has returned a key that it was not given. A result by id would make every key absent.
+    #[error("the loader returned the key {0:?}, which it was not given")]
+    UnrequestedKey(String),
     /// A value could not be serialised or deserialised.
     #[error("the serializer failed")]
     Serializer(#[source] SerializerError),
@@ -266,7 +269,8 @@ impl<S> Cache<S> {
             // A caller has no lease while it waits, so batches that overlap cannot wait for each other.
             if !loads.is_empty() {
                 let loaded = load(loads.iter().map(|load| load.key.clone()).collect()).await;
-                let loaded = loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values));
+                let loaded =
+                    loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values, &loads));
                 found.append(&mut self.finish(loads, loaded).await?);
             }
             if !unread.is_empty() {
@@ -285,12 +289,20 @@ impl<S> Cache<S> {
         Ok(values)
     }
 
-    fn serialize<T, E>(&self, values: BTreeMap<String, T>) -> Result<BTreeMap<String, Bytes>, LoadError<E>>
+    fn serialize<T, E>(
+        &self,
+        values: BTreeMap<String, T>,
+        loads: &[Load],
+    ) -> Result<BTreeMap<String, Bytes>, LoadError<E>>
     where
         S: Serializer<T>,
     {
+        let requested: BTreeSet<&String> = loads.iter().map(|load| &load.key).collect();
         let mut all = BTreeMap::new();
         for (key, value) in values {
+            if !requested.contains(&key) {
+                return Err(LoadError::UnrequestedKey(key));
+            }
             all.insert(key, self.serializer.serialize(&value).map_err(LoadError::Serializer)?.into());
         }
         Ok(all)
