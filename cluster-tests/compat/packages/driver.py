@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import http.client
 import json
-import logging
 import os
 import statistics
 import sys
@@ -258,8 +257,6 @@ async def respond(driver, request):
 
 
 async def main():
-    # The scenarios cause the failures that the package warns of.
-    logging.getLogger("quorate").setLevel(logging.ERROR)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(CONCURRENCY_MAX))
     driver = AsyncDriver() if CONFIG["client"] == "redis-py-asyncio" else SyncDriver()
     print(json.dumps({"ready": True}), flush=True)

@@ -85,6 +85,22 @@ async def serializer_is_pluggable(s):
     s.expect_loads(1)
 
 
+@in_all_modes
+async def value_that_cannot_be_deserialized_is_a_miss(s):
+    a = await s.driver()
+    s.loads_return("value")
+    batch, refreshed = [s.name(1), s.name(2)], s.name("refreshed")
+    for key in (s.key, refreshed, *batch):
+        await s.command("SET", key, "{not JSON", "PX", 50_000)
+    await all_return([a.get(s.key) for _ in range(10)], "value")
+    s.expect_loads(1)
+    equal(await a.get_many(batch), dict.fromkeys(batch, "value"))
+    equal(await a.get(refreshed, refresh_ms=LONG_MS), "value")
+    for key in (s.key, refreshed, *batch):
+        await s.expect_stored(key, "value")
+    await until(lambda: "cannot be deserialized" in a.end_of_log() or s.target.client == "rust", "a report")
+
+
 # Shared loads and waiters
 
 

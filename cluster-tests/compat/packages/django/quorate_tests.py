@@ -85,6 +85,11 @@ class GetOrSetTests(SimpleTestCase):
                 self.assertEqual(self.get_or_set(key, load), "stale")
                 self.assertEqual(cache.get(key), stored)
 
+    def test_default_may_get_or_set_the_same_key(self):
+        with mock.patch("quorate._read.Read._wait_for", side_effect=AssertionError("the call waits for itself")):
+            self.assertEqual(self.get_or_set(self.key, lambda: cache.get_or_set(self.key, "inner")), "inner")
+        self.assertEqual(cache.get(self.key), "inner")
+
     def test_none_is_a_value(self):
         self.assertIsNone(self.get_or_set(self.key, lambda: None))
         self.assertIsNone(cache.get(self.key, "missing"))

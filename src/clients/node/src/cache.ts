@@ -1,5 +1,5 @@
 import { Adapter, type RedisClient } from "./clients.js";
-import { ignoreUnavailable, WaitTimeout } from "./errors.js";
+import { ignore, ignoreUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
 import { Holder } from "./lock.js";
 import { CACHE_OPTIONS, LOCK_OPTIONS } from "./options.js";
@@ -28,11 +28,15 @@ type Loader = (keys: string[]) => Awaitable<Mapping<unknown>>;
 /** The reply to `CACHE.GET`. The token is a string if ioredis has the option `stringNumbers`. */
 type Reply = [data: Buffer | null, token: number | string | null];
 
-/** A key to load. It has no lease if the cache is unavailable, and has `cached` data if it is being refreshed. */
-type Miss = { key: string; tags: string[]; lease?: Lease; cached?: Buffer | null };
+/** The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. */
+type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
 
-const hasLease = ([, token]: Reply) => Number(token) > 0;
-const mustWait = ([data, token]: Reply) => data === null && token === null;
+/** A key to load. It has no lease if the cache is unavailable, and is `cached` if it is being refreshed. */
+type Miss = { key: string; tags: string[]; lease?: Lease; cached?: Lookup["found"] };
+
+const tokenOf = ([, token]: Reply) => (Number(token) > 0 ? `${token}` : undefined);
+const hasLease = ({ token }: Lookup) => token !== undefined;
+const mustWait = ({ found, token }: Lookup) => !found && token === undefined;
 
 /** Stampede protection, tags and locks on a client that the application connects and closes. */
 export class Cache {
@@ -151,7 +155,7 @@ export class Cache {
       if (!reply) misses.set(miss.key, miss);
       else if (hasLease(reply)) misses.set(miss.key, this.#lease(miss, reply));
       else if (mustWait(reply)) busy.add(miss);
-      else values.set(miss.key, this.#decode(reply[0]));
+      else values.set(miss.key, reply.found?.value);
     };
     for (let start = 0; start < keys.length; start += BATCH_KEYS_MAX) {
       const part = keys.slice(start, start + BATCH_KEYS_MAX);
@@ -180,33 +184,46 @@ export class Cache {
       }
       if (!reply) return (await this.#load([miss], loader, call)).get(miss.key);
       if (hasLease(reply)) return (await this.#load([this.#lease(miss, reply)], loader, call)).get(miss.key);
-      if (!mustWait(reply)) return this.#decode(reply[0]);
+      if (!mustWait(reply)) return reply.found?.value;
       throw new WaitTimeout(`"${miss.key}" is still being loaded after ${call.waitMs} ms; retry or raise waitMs`);
     }
   }
 
   /** Reads the key, or returns undefined to fail open. With `wait`, it waits for another caller's lease to end. */
-  #read(key: string, call: Settings, wait?: Wait): Promise<Reply | undefined> {
-    if (call.failOpen && this.#transport.hasOutage()) return Promise.resolve(undefined);
+  async #read(key: string, call: Settings, wait?: Wait, hasDiscarded = false): Promise<Lookup | undefined> {
+    if (call.failOpen && this.#transport.hasOutage()) return undefined;
     const name = this.#prefix + key;
     const command: Command = ["CACHE.GET", name, "FILL", `${this.#leaseMs}`];
     if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
-    const onLate = (reply: Reply) => hasLease(reply) && releaseToken(this.#transport, name, `${reply[1]}`);
-    const reply = this.#transport.send(name, command, onLate, wait);
-    return call.failOpen ? reply.catch(ignoreUnavailable) : reply;
+    const onLate = (reply: Reply) => tokenOf(reply) && releaseToken(this.#transport, name, `${reply[1]}`);
+    const pending = this.#transport.send(name, command, onLate, wait);
+    const reply = await (call.failOpen ? pending.catch(ignoreUnavailable) : pending);
+    if (!reply) return undefined;
+    const [data, token] = [reply[0], tokenOf(reply)];
+    if (data === null) return { found: reply[1] === null || token ? undefined : { value: null }, token };
+    try {
+      return { found: { value: this.#decode(data) }, token };
+    } catch (error) {
+      process.emitWarning(`the value of "${key}" cannot be deserialized, so it counts as a miss: ${error}`, "Quorate");
+    }
+    if (token) return { found: undefined, token };
+    // Another program may keep writing such values, so the second one is left alone.
+    if (hasDiscarded) return undefined;
+    await this.#transport.send(name, ["DELEX", name, "IFEQ", data]).catch(ignore);
+    return this.#read(key, call, undefined, true);
   }
 
   /** Waits for another process's load on behalf of all callers in this process. Returns undefined to fail open. */
-  async #watch(key: string, call: Settings, deadline: number): Promise<Reply | undefined> {
+  async #watch(key: string, call: Settings, deadline: number): Promise<Lookup | undefined> {
     const flight = new Flight(this.#flights, key);
-    let reply: Reply | undefined;
+    let reply: Lookup | undefined;
     let attempt = 0;
     try {
       do {
         reply = await this.#read(key, call, { deadline, attempt: attempt++ });
         // Another caller in this process got the lease first, and its loader failed.
         if (flight.outcome?.kind === "failed") {
-          if (reply && hasLease(reply)) await releaseToken(this.#transport, this.#prefix + key, `${reply[1]}`);
+          if (reply?.token) await releaseToken(this.#transport, this.#prefix + key, reply.token);
           throw flight.outcome.error;
         }
       } while (reply && mustWait(reply) && performance.now() < deadline);
@@ -216,7 +233,7 @@ export class Cache {
     }
   }
 
-  #lease(miss: Miss, [cached, token]: Reply): Miss {
+  #lease(miss: Miss, { found: cached, token }: Lookup): Miss {
     const flight = this.#flights.get(miss.key) ?? new Flight(this.#flights, miss.key);
     const lease = new Lease(this.#transport, this.#prefix + miss.key, `${token}`, flight);
     return { ...miss, cached, lease: lease.keepRenewed(this.#leaseMs, this.#loadMaxMs) };
@@ -246,7 +263,7 @@ export class Cache {
       await Promise.all(misses.map(({ lease }) => lease?.release({ error })));
       // A failed refresh leaves the cached values valid.
       if (!misses.every(({ cached }) => cached)) throw error;
-      return new Map(misses.map(({ key, cached }) => [key, this.#decode(cached ?? null)]));
+      return new Map(misses.map(({ key, cached }) => [key, cached?.value]));
     }
     await Promise.all(results.map(({ lease, data, tags }) => lease?.fill(data, tags, call)));
     return new Map(results.map(({ key, value }) => [key, value]));

@@ -5,6 +5,7 @@ import math
 import os
 import threading
 from collections.abc import Awaitable, Callable, Hashable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any
@@ -14,6 +15,8 @@ from ._options import Settings, Tags, strings
 from ._runtime import Command, Runtime
 
 _log = logging.getLogger("quorate")
+# The keys whose loaders the current thread or task is running.
+_loading: ContextVar[frozenset[tuple[Hashable, str]]] = ContextVar("quorate_loading", default=frozenset())
 
 
 @dataclass(eq=False)
@@ -62,6 +65,8 @@ class Read:
     tags: Callable[[str], Tags]
     values: dict[str, Any] = field(default_factory=dict)
     leases: dict[str, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
+    unreadable: dict[str, bytes] = field(default_factory=dict)  # The latest reads that the serializer has refused.
+    discarded: set[str] = field(default_factory=set)  # The keys whose unreadable value this call has deleted.
 
     async def request(self, keys: list[str]) -> dict[str, Any]:
         if self.settings.fail_open and (outage := self.runtime.outage()):
@@ -78,6 +83,12 @@ class Read:
                 # Loading comes before waiting, so that overlapping batches cannot wait for each other.
                 if self.leases:
                     await self._load_and_fill()
+                if self.unreadable:
+                    replies = await self._discard_unreadable()
+                    continue
+                # A loader that reads its own key would wait for itself.
+                own = _loading.get()
+                await self._load_uncached([k for k in keys if k not in self.values and (self.runtime.scope, k) in own])
                 if not (pending := [key for key in keys if key not in self.values]):
                     return self.values
                 deadline = deadline or monotonic() + self.settings.wait_ms / 1000
@@ -88,19 +99,36 @@ class Read:
             await self._release()
         if not (self.settings.fail_open and isinstance(failure, CacheUnavailable)):
             raise failure
-        loaded = await self._load([key for key in keys if key not in self.values])
-        return self.values | {key: self.settings.loads(data) for key, data in loaded.items()}
+        await self._load_uncached([key for key in keys if key not in self.values])
+        return self.values
+
+    async def _load_uncached(self, keys: list[str]) -> None:
+        if keys:
+            self.values |= {key: self.settings.loads(data) for key, data in (await self._load(keys)).items()}
+
+    async def _discard_unreadable(self) -> dict[str, Any]:
+        """Deletes the values unless they have changed, and reads the keys again. The second time, it only loads them."""
+        unreadable, self.unreadable = self.unreadable, {}
+        await self._load_uncached([key for key in unreadable if key in self.discarded])
+        keys = [key for key in unreadable if key not in self.discarded]
+        self.discarded.update(keys)
+        await self.runtime.batch([("DELEX", key, "IFEQ", unreadable[key]) for key in keys])
+        return await self.request(keys)
 
     def _record(self, replies: dict[str, Any]) -> Exception | None:
         """Records the leases and values in replies to CACHE.GET, and returns the most serious error among them."""
         results = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
-        # All leases are recorded first, so that they are released if the serializer fails.
         self.leases |= {key: token for key, (_, token) in results.items() if token}
         for key, (data, token) in results.items():
             if token:
                 _flights.join(self.runtime, key)
             if data is not None or token == 0:
-                self.values[key] = self.settings.loads(data)
+                try:
+                    self.values[key] = self.settings.loads(data)
+                except Exception as error:
+                    _log.warning("the value of %r cannot be deserialized, so it counts as a miss: %r", key, error)
+                    if not token:
+                        self.unreadable[key] = data
         errors = [reply for reply in replies.values() if isinstance(reply, Exception)]
         return min(errors, key=lambda error: isinstance(error, CacheUnavailable), default=None)
 
@@ -135,7 +163,11 @@ class Read:
                 _flights.take(self.runtime, key, only=flight).ended.set()
 
     async def _load(self, keys: list[str]) -> dict[str, bytes | None]:
-        loaded = await self.loader(list(keys))
+        outer = _loading.set(_loading.get() | {(self.runtime.scope, key) for key in keys})
+        try:
+            loaded = await self.loader(list(keys))
+        finally:
+            _loading.reset(outer)
         if not isinstance(loaded, Mapping):
             raise TypeError(f"the loader returned {type(loaded).__name__}: expected a mapping from keys to values")
         if unrequested := loaded.keys() - set(keys):  # A mapping by id would make all keys absent.

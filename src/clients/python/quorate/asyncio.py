@@ -52,7 +52,10 @@ class Cache:
         outage = self._runtime.outage() if settings.fail_open else None
         reply: Any = outage or await self._runtime.send("CACHE.GET", key, *settings.read_arguments)
         if not isinstance(reply, Exception) and reply[1] == 0:
-            return cast(T, settings.loads(reply[0]))
+            try:
+                return cast(T, settings.loads(reply[0]))
+            except Exception:
+                pass  # The read below reports it.
 
         async def load(_: list[str]) -> dict[str, T]:
             return {key: await loader()}

@@ -17,13 +17,20 @@ use crate::{ApiRequest, Client, ClientError, FILL, FetchedEntry, Put, RENEWALS_P
 /// The result of a read that requests the fill lease.
 pub(super) enum Lookup {
     /// The cached value, or `None` if the key is known to be absent at the origin.
-    Found(Option<Bytes>),
+    Found(Option<Cached>),
     /// The caller must load the key. There is a cached value if this is a refresh.
     Granted(FillLease, Option<Bytes>),
     /// The key is missing, and another caller is loading it.
     Busy,
     /// The caller must load the key without the cache.
     Bypassed,
+}
+
+/// A value in the cache.
+pub(super) struct Cached {
+    pub(super) bytes: Bytes,
+    /// `None` if the value is from another caller in this process.
+    pub(super) version: Option<u64>,
 }
 
 /// The durations of the same names in [`super::Cache`], and how long the server waits for another caller's load.
@@ -46,7 +53,11 @@ pub(super) async fn look_up(
     let query = format!("?fill={fill}ms&refresh={refresh}ms{wait}");
     let (cached, token) = match client.call(&client.request_with(Method::GET, key.as_bytes(), &query)).await {
         Ok(response) => {
-            (Some(FetchedEntry::parse(&response.body)?.value.into_bytes()), fill_token(&response.headers))
+            let FetchedEntry { value, version, .. } = FetchedEntry::parse(&response.body)?;
+            (
+                Some(Cached { bytes: value.into_bytes(), version: Some(version) }),
+                fill_token(&response.headers),
+            )
         }
         Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {
             if problem.fill.is_none() && !problem.is_known_absent {
@@ -62,7 +73,7 @@ pub(super) async fn look_up(
         Arc::new(Grant { client: client.clone(), flights: flights.clone(), key: key.to_owned(), token });
     // A task of its own renews the lease, so that a loader which blocks its task does not lose it.
     let renewal = tokio::spawn(grant.clone().keep(times)).abort_handle();
-    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached))
+    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached.map(|cached| cached.bytes)))
 }
 
 /// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the others.

@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use hyper::Method;
 use tokio::time::{Instant, timeout_at};
 
 use self::circuit_breaker::CircuitBreaker;
-use self::fill_lease::{FillLease, Lookup};
+use self::fill_lease::{Cached, FillLease, Lookup};
 use self::flights::{FlightResult, Flights, Role};
 pub use self::serializer::{Json, Serializer, SerializerError};
 use crate::{Client, ClientError, Put, WAIT_DIVISOR, after};
@@ -56,7 +57,7 @@ pub enum LoadError<E> {
     /// The loader has returned a key that it was not given. A result by id would make every key absent.
     #[error("the loader returned the key {0:?}, which it was not given")]
     UnrequestedKey(String),
-    /// A value could not be serialised or deserialised.
+    /// A loaded value could not be serialised, or not deserialised again.
     #[error("the serializer failed")]
     Serializer(#[source] SerializerError),
 }
@@ -242,6 +243,7 @@ impl<S> Cache<S> {
     {
         let mut unread: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let (mut found, mut busy, mut awaited, mut until) = (BTreeMap::new(), BTreeSet::new(), None, None);
+        let mut discarded = BTreeSet::new();
         loop {
             let read = |key: String| async move {
                 let lookup = self.look_up(&key, Duration::ZERO).await;
@@ -255,8 +257,24 @@ impl<S> Cache<S> {
             let mut loads = Vec::new();
             for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
                 match lookup {
-                    Ok(Lookup::Found(value)) => found.extend(value.map(|value| (key, value))),
+                    Ok(Lookup::Found(None)) => {}
+                    Ok(Lookup::Found(Some(Cached { bytes, version }))) => {
+                        if let Some(value) = self.deserialize_cached(&key, &bytes) {
+                            found.insert(key, value);
+                        } else if let Some(version) = version.filter(|_| discarded.insert(key.clone())) {
+                            let delete =
+                                self.client.request(Method::DELETE, key.as_bytes()).if_version(version);
+                            // After a failure, the next read finds the same value.
+                            drop(self.client.call(&delete).await);
+                            unread.insert(key);
+                        } else {
+                            // Another program may keep writing such values.
+                            loads.push(Load { key, lease: None, cached: None });
+                        }
+                    }
                     Ok(Lookup::Granted(lease, cached)) => {
+                        let cached =
+                            cached.filter(|bytes| self.deserialize_cached::<T>(&key, bytes).is_some());
                         loads.push(Load { key, lease: Some(lease), cached })
                     }
                     Ok(Lookup::Busy) => drop(busy.insert(key)),
@@ -271,7 +289,9 @@ impl<S> Cache<S> {
                 let loaded = load(loads.iter().map(|load| load.key.clone()).collect()).await;
                 let loaded =
                     loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values, &loads));
-                found.append(&mut self.finish(loads, loaded).await?);
+                for (key, bytes) in self.finish(loads, loaded).await? {
+                    found.insert(key, self.serializer.deserialize(&bytes).map_err(LoadError::Serializer)?);
+                }
             }
             if !unread.is_empty() {
                 continue;
@@ -282,11 +302,16 @@ impl<S> Cache<S> {
             let lookup = self.await_load(&key, until).await?;
             awaited = Some((key, lookup));
         }
-        let mut values = BTreeMap::new();
-        for (key, bytes) in found {
-            values.insert(key, self.serializer.deserialize(&bytes).map_err(LoadError::Serializer)?);
-        }
-        Ok(values)
+        Ok(found)
+    }
+
+    /// Reports a value that is not a `T`, which then counts as a miss.
+    fn deserialize_cached<T>(&self, key: &str, bytes: &[u8]) -> Option<T>
+    where
+        S: Serializer<T>,
+    {
+        let value = self.serializer.deserialize(bytes);
+        value.inspect_err(|error| tracing::warn!(key, %error, "a cached value cannot be deserialized")).ok()
     }
 
     fn serialize<T, E>(
@@ -357,7 +382,9 @@ impl<S> Cache<S> {
         while Instant::now() < until {
             let lookup = match self.flights.join(key) {
                 Role::Joiner(flight) => match timeout_at(until, flight.result()).await {
-                    Ok(Some(FlightResult::Filled(value))) => Ok(Lookup::Found(value)),
+                    Ok(Some(FlightResult::Filled(value))) => {
+                        Ok(Lookup::Found(value.map(|bytes| Cached { bytes, version: None })))
+                    }
                     Ok(Some(FlightResult::Failed(message))) => return Err(LoadError::SharedLoad(message)),
                     Ok(None) => self.look_up(key, Duration::ZERO).await,
                     Err(_) => break,
