@@ -17,9 +17,14 @@
 #   QUORATE_TLS_CA: /certs/ca.pem
 #   QUORATE_AUTH: "yes"
 #   QUORATE_ROOT_TOKEN_FILE: /certs/root-token
+#
+# The health check cannot use TLS, so replace its test with:
+#
+#   [CMD, quorate, status, --endpoint, "https://localhost:7070", --ca-file, /certs/ca.pem, --token-file, /certs/root-token]
 x-node: &node
   image: localhost/quorate
-  build: {context: .., dockerfile: deploy/Containerfile}
+  # Only node-1 builds the image, because three builds of one tag conflict.
+  pull_policy: never
   command: [quorate, serve]
   user: "65532:65532"
   restart: unless-stopped
@@ -29,6 +34,12 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536}
+  healthcheck:
+    # The image has no HTTP client, and /readyz needs no token.
+    test: [CMD, bash, -c, "exec 3<>/dev/tcp/127.0.0.1/7070 && printf 'GET /readyz HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && head -n 1 <&3 | grep ' 200 '"]
+    interval: 5s
+    timeout: 3s
+    start_period: 1m
 
 x-environment: &environment
   QUORATE_HTTP: "0.0.0.0:7070"
@@ -45,6 +56,7 @@ x-environment: &environment
 services:
   node-1:
     <<: *node
+    build: {context: .., dockerfile: deploy/Containerfile}
     environment:
       <<: *environment
       QUORATE_ID: "1"
