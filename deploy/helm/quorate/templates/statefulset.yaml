@@ -4,7 +4,8 @@
 {{- $name := include "quorate.name" . }}
 {{- $host := printf "$(POD_NAME).%s" (include "quorate.podDomain" .) }}
 {{- $scheme := include "quorate.scheme" . }}
-{{- $defaults := dict "log-format" "json" "allowed-hosts" (include "quorate.serviceHosts" . | fromJsonArray | join ",") }}
+{{- $hosts := append (include "quorate.serviceHosts" . | fromJsonArray) (get .Values.settings "allowed-hosts") | compact }}
+{{- $settings := mergeOverwrite (dict "log-format" "json") .Values.settings (dict "allowed-hosts" (join "," $hosts)) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -90,7 +91,7 @@ spec:
             {{- if .Values.allowInsecure }}
             - {name: QUORATE_ALLOW_INSECURE, value: "yes"}
             {{- end }}
-            {{- range $setting, $value := mergeOverwrite $defaults .Values.settings }}
+            {{- range $setting, $value := $settings }}
             - name: QUORATE_{{ $setting | upper | replace "-" "_" }}
               {{- /* toJson keeps a large integer from being printed with an exponent. */}}
               value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
