@@ -73,6 +73,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           runbook_url: docs/operations/runbook.md#quoratenodedown
+      - alert: QuorateTargetsMissing
+        # Every other alert needs a target, so none would fire.
+        expr: absent(up{job="quorate"})
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Prometheus knows no node of the cluster"
+          runbook_url: docs/operations/runbook.md#quoratetargetsmissing
       - alert: QuorateGroupWithoutLeader
         # A leader without a quorum reports itself as leader until it learns of a new one, but cannot serve requests.
         expr: |

@@ -204,6 +204,25 @@ tests:
               summary: "a:7070 is unreachable"
               runbook_url: docs/operations/runbook.md#quoratenodedown
 
+  - name: it fires when all targets have vanished, and not while one is left
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorate",instance="a:7070"}'
+        values: '1x4 stale'
+      - series: 'up{job="quorate",instance="b:7070"}'
+        values: '1x20 stale'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateTargetsMissing
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: QuorateTargetsMissing
+        exp_alerts:
+          - exp_labels: {severity: page, job: quorate}
+            exp_annotations:
+              summary: "Prometheus knows no node of the cluster"
+              runbook_url: docs/operations/runbook.md#quoratetargetsmissing
+
   - name: a group without a leader, or whose leader lost quorum, fires
     interval: 15s
     input_series:
