@@ -1,12 +1,16 @@
 //! `POST /v1/batch`: executes independent operations on any keys. Results are in request order, each with its
 //! own status.
 //!
-//! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the batch is
-//! split into runs of only reads or only writes, which execute sequentially. (With `consistency=local`, a
+//! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the operations of each
+//! group are split into runs of only reads or only writes, which execute sequentially. (With `consistency=local`, a
 //! replica may not have applied the previous run yet.) An invalid operation gets its own 400 and does not
 //! affect the others. A malformed body is rejected before anything executes.
 
+use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
+
 use axum::extract::{Request, State};
+use futures_util::future::try_join_all;
 use quorate_auth::{Caller, KeyAccess};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::task_supervision::YieldBudget;
@@ -145,17 +149,50 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
     }
 }
 
-/// Executes a batch, grouping consecutive operations of one kind. Returns their results in order.
+/// Executes a batch, and returns the results in its order. The groups run concurrently, because a run that waits for an
+/// unavailable group would use up the time of the following ones.
 async fn run_all(
     app: &AppState,
     operations: Vec<Result<BatchOperation>>,
     deadline: Instant,
 ) -> Result<Vec<Box<RawValue>>> {
-    let kind = |operation: &Result<BatchOperation>| operation.as_ref().ok().map(std::mem::discriminant);
+    // A single run is divided among the groups anyway, and has one budget for its values.
+    let is_one_run = operations.windows(2).all(|pair| kind_of(&pair[0]) == kind_of(&pair[1]));
+    // With two versions of the slot table, the operations on one key could get different groups.
+    let metadata = app.node.requests().router.metadata().filter(|_| !is_one_run);
+    let mut by_group: BTreeMap<_, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+    for (index, operation) in operations.iter().enumerate() {
+        let group = match (operation, &metadata) {
+            (Ok(BatchOperation::Read(target, _) | BatchOperation::Write(target, _)), Some(metadata)) => {
+                metadata.group_of(target.key.slot())
+            }
+            _ => None,
+        };
+        let (indexes, own) = by_group.entry(group).or_default();
+        indexes.push(index);
+        own.push(operation);
+    }
+    let results = try_join_all(by_group.values().map(|(_, own)| run_in_order(app, own, deadline))).await?;
+    let indexes = by_group.values().flat_map(|(indexes, _)| indexes);
+    let mut results: Vec<_> = indexes.zip(results.into_iter().flatten()).collect();
+    results.sort_by_key(|(index, _)| **index);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+fn kind_of(operation: &Result<BatchOperation>) -> Option<Discriminant<BatchOperation>> {
+    operation.as_ref().ok().map(discriminant)
+}
+
+/// Executes consecutive operations of one kind together. Returns their results in order.
+async fn run_in_order(
+    app: &AppState,
+    operations: &[&Result<BatchOperation>],
+    deadline: Instant,
+) -> Result<Vec<Box<RawValue>>> {
     let mut results = Vec::with_capacity(operations.len());
-    for run in operations.chunk_by(|a, b| kind(a) == kind(b)) {
+    for run in operations.chunk_by(|a, b| kind_of(a) == kind_of(b)) {
         let (mut reads, mut writes) = (Vec::new(), Vec::new());
-        for operation in run {
+        for &operation in run {
             match operation {
                 Ok(BatchOperation::Read(target, read)) => reads.push((target, read.clone())),
                 Ok(BatchOperation::Write(target, command)) => writes.push((target, command.clone())),

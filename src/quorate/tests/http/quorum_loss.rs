@@ -1,6 +1,7 @@
 //! Behaviour without a quorum: clear errors, accurate write outcomes, and only local reads.
 
-use serde_json::Value;
+use quorate_base::key::Key;
+use serde_json::{Value, json};
 
 use crate::support::{Cluster, HttpResponse, Server, data_groups, default_request_timeout, eventually};
 
@@ -95,6 +96,33 @@ async fn batch_without_quorum_fails_each_operation() {
         assert!([503, 504].contains(&result["status"].as_u64().unwrap()), "{result}");
         assert_eq!(result["outcome"].is_string(), is_write, "{result}");
     }
+    cluster.stop().await;
+}
+
+/// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
+#[tokio::test(flavor = "multi_thread")]
+async fn mixed_batch_fails_only_its_operations_for_the_lost_group() {
+    let mut cluster = Cluster::with_groups(5, 2).await;
+    let [lost, healthy] = [1, 2].map(|group| {
+        let is_in_group = |name: &String| {
+            cluster.servers[4].node.group_of(&Key::new(0, name.as_bytes()).unwrap()) == Ok(group)
+        };
+        (0..1000).map(|number| format!("k{number}")).find(is_in_group).unwrap()
+    });
+    cluster.servers.remove(2).kill();
+    cluster.servers.remove(0).kill();
+    let client = cluster.client(0);
+    eventually("group 2 has a leader", async || {
+        (client.put(&format!("/v1/kv/default/{healthy}"), r#"{"value":1}"#).await.status < 300).then_some(())
+    })
+    .await;
+    let operations = [("get", &lost), ("incr", &healthy), ("get", &healthy), ("incr", &lost)];
+    let body = json!({ "operations": operations.map(|(op, key)| json!({ "op": op, "key": key })) });
+    let reply = client.post("/v1/batch?timeout=3s", &body.to_string()).await.json(200);
+    let succeeded: Vec<bool> =
+        reply["results"].as_array().unwrap().iter().map(|result| result["status"] == 200).collect();
+    assert_eq!(succeeded, [false, true, true, false], "{reply}");
+    assert_eq!(reply["results"][2]["value"], reply["results"][1]["value"]);
     cluster.stop().await;
 }
 
