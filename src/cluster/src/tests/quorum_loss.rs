@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
+use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;
 use quorate_node::storage::{IdentityFile, PendingRecovery};
 use quorate_state::command::{Command, Prepare, Txn, TxnId};
@@ -130,6 +131,11 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     ] {
         assert!(error.group == Some(1) && error.detail.contains("waits for group 1"), "{error}");
     }
+    // Found by seed 334 of the profile `five-nodes`.
+    let proposal = node.delegate(1);
+    let recovery = timeout(50 * ROUTE_PAUSE, proposal.recover(within(LONG))).await;
+    assert!(recovery.is_err(), "an outcome is given up before its deadline: {recovery:?}");
+    drop(proposal);
     node.write(set(&free, "new"), within(LONG)).await.unwrap();
     let leader = cluster.at(cluster.leader(2).await).storage().replica(2).unwrap();
     assert_eq!(leader.status().view(false).locks_wait_for, [1]);

@@ -178,7 +178,14 @@ impl Writer {
                 other => other,
             }
         };
-        let response = self.router.until_done(group, deadline, attempt).await;
+        // Unlike a new request, this one also waits for a group that is down: its client could not safely retry.
+        let response = loop {
+            match self.router.until_done(group, deadline, attempt).await {
+                Err(error)
+                    if error.kind == ErrorKind::NoLeader && Instant::now() + ROUTE_PAUSE < deadline => {}
+                response => break response,
+            }
+        };
         match response.map_err(|error| unknown(group, deadline, error.detail))?.replies.pop() {
             Some(Reply::Decided(false)) => Ok(None),
             Some(Reply::Recovered(encoded)) => replies(&mut Decoder::new(encoded))
