@@ -159,7 +159,7 @@ async fn serve(
 fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     let port = http.port();
     quorate_net::listener::bind(http).with_context(|| {
-        format!("cannot listen on {http}; is port {port} taken? --http chooses another address")
+        format!("cannot listen on {http}; is the address local, and port {port} free? --http chooses another address")
     })
 }
 

@@ -146,5 +146,7 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
 
 fn cannot_listen(address: SocketAddr, flag: &str) -> String {
     let port = address.port();
-    format!("cannot listen on {address}; is port {port} taken? {flag} chooses another address, or none")
+    format!(
+        "cannot listen on {address}; is the address local, and port {port} free? {flag} chooses another address, or none"
+    )
 }
