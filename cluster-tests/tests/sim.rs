@@ -189,6 +189,13 @@ fn group_bootstraps_after_its_first_candidate_is_lost() {
     assert_valid(Profile::LostCandidate, 0..short_or_full(1, 3));
 }
 
+/// Regression test: 17 kB of access frequencies a second blocked the requests on a link of 5 kB/s to a leader.
+#[test]
+#[ignore = "long: simulates five nodes for 38 s"]
+fn background_traffic_does_not_block_requests_on_a_narrow_link() {
+    assert_valid(Profile::FiveNodes, 452..453);
+}
+
 #[test]
 fn small_mset_takes_three_round_trips() {
     assert_valid(Profile::RoundTrips, 0..1);

@@ -9,7 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, NodeView};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::transport::{CallError, Lane};
+use quorate_net::transport::CallError;
 use quorate_node::deadline::left;
 use quorate_node::errors::nothing_written;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
@@ -56,7 +56,7 @@ impl AdminClient {
         } else {
             let transport = &self.storage.transport;
             let timeout = timeout + CONGESTION_ROUND_TRIPS * transport.round_trip(node);
-            let call = transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
+            let call = transport.call(node, request.lane(), rpc::ADMIN, rpc::json(request), timeout).await;
             let response = call.map_err(|error| unreachable_node(node, &error))?;
             rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };

@@ -8,6 +8,7 @@ use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, Result};
 use quorate_common::health::FailureTolerance;
 use quorate_group::{FrequencyChunk, ReadReport};
+use quorate_net::transport::Lane;
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
 use quorate_state::map::{Position, SlotSpan};
@@ -149,6 +150,14 @@ pub(crate) enum AdminRequest {
     Retire {
         group: GroupId,
     },
+}
+
+impl AdminRequest {
+    /// Returns the lane of this request. Access frequencies are sent even by an idle node, and outweigh all its other
+    /// traffic. On a narrow link, reads and writes would queue behind them for good.
+    pub(crate) fn lane(&self) -> Lane {
+        if matches!(self, Self::Frequencies { .. }) { Lane::Bulk } else { Lane::Control }
+    }
 }
 
 /// The response to an admin request.
