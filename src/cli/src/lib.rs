@@ -32,6 +32,7 @@ mod node;
 mod online_config;
 mod operation;
 mod process_setup;
+mod program_name;
 mod rebalance;
 mod redis_commands;
 mod redis_config;
@@ -160,7 +161,7 @@ enum Subcommands {
 
 /// Runs the program with the process's arguments and environment.
 pub fn main() -> ExitCode {
-    let (format, result) = if redis_config::is_invoked_as_server() {
+    let (format, result) = if program_name::is_redis_server() {
         (Format::Table, redis_config::run_server())
     } else {
         match usage::parse() {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::rdb::RdbServer;
 use super::{Encoder, Export, ExportArgs};
-use crate::redis_config;
+use crate::program_name;
 
 /// Replaces the dump at `path`, in the oldest format that can hold the data.
 pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> BoxFuture<'static, Result<(), String>> {
@@ -25,7 +25,7 @@ pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> BoxFuture<'static,
         let mut written = write(&node, &unfinished, RdbServer::Redis70).await;
         if written.as_ref().is_err_and(anyhow::Error::is::<FieldTtlUnsupported>) {
             let server =
-                if redis_config::is_invoked_as_valkey() { RdbServer::Valkey9 } else { RdbServer::Redis74 };
+                if program_name::is_valkey_server() { RdbServer::Valkey9 } else { RdbServer::Redis74 };
             written = write(&node, &unfinished, server).await;
         }
         let finish = move || {

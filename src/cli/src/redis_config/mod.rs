@@ -41,20 +41,6 @@ pub(crate) struct FromRedisArgs {
     arguments: Vec<String>,
 }
 
-/// Returns whether the binary was invoked under the name of a Redis server.
-pub(crate) fn is_invoked_as_server() -> bool {
-    is_invoked_as("redis-server") || is_invoked_as_valkey()
-}
-
-pub(crate) fn is_invoked_as_valkey() -> bool {
-    is_invoked_as("valkey-server")
-}
-
-fn is_invoked_as(name: &str) -> bool {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).file_name().is_some_and(|own| own == name)
-}
-
 /// Runs the binary as `redis-server`.
 pub(crate) fn run_server() -> Result<(), Failure> {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();

@@ -1,0 +1,17 @@
+//! The name under which the binary was invoked. Under that of a Redis server, it behaves like one.
+
+use std::path::Path;
+
+/// Returns whether the name is `redis-server` or `valkey-server`.
+pub(crate) fn is_redis_server() -> bool {
+    is("redis-server") || is_valkey_server()
+}
+
+pub(crate) fn is_valkey_server() -> bool {
+    is("valkey-server")
+}
+
+fn is(name: &str) -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name().is_some_and(|own| own == name)
+}
