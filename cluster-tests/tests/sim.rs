@@ -243,7 +243,7 @@ fn throughput_recovers_after_the_coordinator_changes_or_pauses() {
 
 #[test]
 #[ignore = "long: simulates five nodes under load"]
-fn rounds_keep_their_turn_on_contended_keys_when_the_coordinator_crashes() {
+fn rounds_are_not_starved_on_contended_keys_when_the_coordinator_crashes() {
     assert_valid(Profile::ContendedCrash, 0..1);
     assert_valid(Profile::ContendedCrash, 2..3);
 }
