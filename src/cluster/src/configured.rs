@@ -1,5 +1,5 @@
 //! Applies the values that have changed in a node's configuration since its last start, where the cluster stores them
-//! too (`docs/decisions/online-settings.md`).
+//! too (`docs/design/membership.md`).
 //!
 //! A single node applies every change, as a restarted Redis would. In a cluster, a node with an outdated configuration
 //! must not undo a newer change, so it replaces only a value that is still its own previous one.

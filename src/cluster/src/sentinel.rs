@@ -2,7 +2,7 @@
 //!
 //! Every node serves every command, so the choice affects only availability. The master is recorded in the cluster
 //! metadata. The meta leader replaces a master that is down, badly connected, drained or being removed. The master replaces itself
-//! when it shuts down or stays unready. See `docs/decisions/sentinel.md`.
+//! when it shuts down or stays unready. See `docs/design/client-failover.md`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

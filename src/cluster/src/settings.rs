@@ -1,4 +1,4 @@
-//! Shows and changes the settings of the whole cluster while it runs (`docs/decisions/online-settings.md`).
+//! Shows and changes the settings of the whole cluster while it runs (`docs/design/membership.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

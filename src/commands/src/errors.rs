@@ -5,7 +5,7 @@
 //! It means that the write may have been applied, or may still be, at most once.
 //!
 //! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port translates the errors of an
-//! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/decisions/client-errors.md`.
+//! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/design/client-failover.md`.
 
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;

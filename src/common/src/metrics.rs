@@ -10,7 +10,7 @@
 //! assert!(scrape.encode().ends_with("quorate_group_keys{group=\"1\"} 7\n"));
 //! ```
 //!
-//! `docs/decisions/metrics.md` explains why.
+//! `docs/design/code-organisation.md` explains why.
 
 use std::fmt::Display;
 use std::slice;

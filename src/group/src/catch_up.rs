@@ -1,5 +1,5 @@
 //! Measures how the replicas that are behind catch up, and limits the writes if one would never do so
-//! (`docs/decisions/repair.md`).
+//! (`docs/design/placement.md`).
 //!
 //! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A voter that merely lags
 //! slows no client.

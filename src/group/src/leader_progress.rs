@@ -1,5 +1,5 @@
-//! A leader steps down if it makes no progress (`docs/decisions/liveness.md`) or has slow links
-//! (`docs/decisions/partial-failures.md`).
+//! A leader steps down if it makes no progress (`docs/design/failover.md`) or has slow links
+//! (`docs/design/transport.md`).
 //!
 //! This only starts elections, which is always safe. Leases and reads never depend on it.
 

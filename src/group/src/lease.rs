@@ -2,7 +2,7 @@
 //! without a quorum round.
 //!
 //! In openraft, every voter promises a lease with every append. Five things are missing
-//! (`docs/decisions/leases.md`):
+//! (`docs/design/reads.md`):
 //!
 //! - A restarted voter has forgotten its promises. For one lease after the last moment at which it could have
 //!   made one, it grants no ordinary vote and starts no election ([`VoteHoldOff`]).

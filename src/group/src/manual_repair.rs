@@ -1,4 +1,4 @@
-//! Applies the repairs that an operator recorded offline with `quorate repair`. See `docs/decisions/manual-repair.md`.
+//! Applies the repairs that an operator recorded offline with `quorate repair`. See `docs/design/recovery.md`.
 //!
 //! A skipped command is replaced whenever its log entry is read. A key is not dropped locally, because the replicas' snapshots end
 //! at different entries. Each replica loads the invalid value, and the next leader deletes it through the log.

@@ -5,7 +5,7 @@
 //! is killed never forgets one of its keys.
 //!
 //! The ledger is stored in the namespace `imports`: a head, and an append-only log of chunks. Compaction writes a new generation of
-//! the log, and then switches the head to it. See `docs/decisions/import.md`.
+//! the log, and then switches the head to it. See `docs/design/backups-and-imports.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -174,7 +174,7 @@ fn documents() -> Vec<PathBuf> {
         "docs/operations",
         "docs/reference",
         "docs/internals",
-        "docs/decisions",
+        "docs/design",
     ];
     for dir in ["", "raft-store", "cluster-tests", "bench"].into_iter().chain(book) {
         for entry in fs::read_dir(Path::new(ROOT).join(dir)).unwrap() {

@@ -1,4 +1,4 @@
-//! Replies that are built and encoded off the event loop, and sent piece by piece (`docs/decisions/heavy-reads.md`).
+//! Replies that are built and encoded off the event loop, and sent piece by piece (`docs/design/large-values.md`).
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The chunk format: transfers a value of any size in pieces of limited size (`docs/decisions/large-values.md`).
+//! The chunk format: transfers a value of any size in pieces of limited size (`docs/design/large-values.md`).
 //!
 //! A [`ValueWriter`] turns a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds the value
 //! from them. The work for one chunk is proportional to its size, except that a string or an element that spans

@@ -1,4 +1,4 @@
-//! Upper limits for the work of commands, which are known before they run (`docs/decisions/reply-budget.md`).
+//! Upper limits for the work of commands, which are known before they run (`docs/design/resource-budgets.md`).
 //!
 //! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply budget, or
 //! because a command removes the elements that it visits.

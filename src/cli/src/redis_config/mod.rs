@@ -1,5 +1,5 @@
 //! Redis's configuration: `redis.conf`, the flags of `redis-server`, and `quorate config from-redis`
-//! (`docs/decisions/replacing-redis.md`).
+//! (`docs/design/backups-and-imports.md`).
 //!
 //! [`syntax`] reads the directives, [`directives`] has the outcome of each, and [`translation`] makes settings of them. These
 //! settings have the lowest precedence, so Quorate's own variables can add what Redis has no directive for.

@@ -1,4 +1,4 @@
-//! Polls all nodes for the groups that they lead (`docs/decisions/quorum-loss.md`).
+//! Polls all nodes for the groups that they lead (`docs/design/recovery.md`).
 //!
 //! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this node can
 //! serve anything, and whether another node would do better.

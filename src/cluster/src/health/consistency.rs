@@ -1,5 +1,5 @@
 //! The consistency check, as in etcd and CockroachDB: a log entry makes every replica of a group hash its state, and one node
-//! compares the digests (`docs/decisions/consistency-check.md`).
+//! compares the digests (`docs/design/recovery.md`).
 //!
 //! Groups are checked one after the other, so the cluster hashes one map at a time. The results are in the cluster metadata.
 

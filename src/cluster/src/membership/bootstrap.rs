@@ -7,7 +7,7 @@
 //! initial node can complete the bootstrap after a crash.
 //!
 //! A node with `--auto-id` may have lost its volume. It therefore bootstraps only if all seeds are fresh, and
-//! when it joins, it replaces the members that have its peer address (`docs/decisions/rejoining.md`).
+//! when it joins, it replaces the members that have its peer address (`docs/design/membership.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Inspects and repairs the data directory of a stopped node. `quorate_group::ManualRepairs` describes how the node applies the
 //! repairs when it starts.
 //!
-//! A lost quorum is recovered in four steps (`docs/decisions/quorum-loss.md`). Each survivor writes a [`report`], derives
+//! A lost quorum is recovered in four steps (`docs/design/recovery.md`). Each survivor writes a [`report`], derives
 //! the same [`plan`] from all reports, and applies its part. Once the nodes run again, one of them finishes the recovery.
 
 mod apply;

@@ -1,4 +1,4 @@
-//! The settings that can change while the cluster runs (`docs/decisions/online-settings.md`). Pure.
+//! The settings that can change while the cluster runs (`docs/design/membership.md`). Pure.
 //!
 //! A value that is set for the cluster overrides the flag, variable or file of every node. Nodes store it as text, and parse it
 //! like a flag.

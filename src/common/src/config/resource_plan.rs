@@ -1,5 +1,5 @@
 //! The resource plan: divides a node's memory and volume among its data and its buffers
-//! (`docs/decisions/resource-plan.md`). Pure.
+//! (`docs/design/resource-budgets.md`). Pure.
 //!
 //! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on it, so
 //! replicas on unequal machines stay identical.

@@ -1,4 +1,4 @@
-//! A short stall causes no election (`docs/decisions/liveness.md`).
+//! A short stall causes no election (`docs/design/failover.md`).
 //!
 //! This only delays elections, which is always safe. Leases and reads never depend on it.
 

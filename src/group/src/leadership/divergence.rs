@@ -1,4 +1,4 @@
-//! Detects that a replica has committed entries which its leader lacks (`docs/decisions/divergence.md`).
+//! Detects that a replica has committed entries which its leader lacks (`docs/design/recovery.md`).
 //!
 //! Raft rules this out only while no majority forgets what it has acknowledged. A majority may forget after a power loss
 //! in a weaker replication mode, or when an old disk image is restored. openraft would then overwrite the entries,

@@ -1,4 +1,4 @@
-//! Pauses a leader's log, so that a backup can observe all groups at one moment (`docs/decisions/backups.md`).
+//! Pauses a leader's log, so that a backup can observe all groups at one moment (`docs/design/backups-and-imports.md`).
 //!
 //! A pause only gives progress. It ends automatically and does not bind the next leader, so the backup validates that
 //! the log has not grown.

@@ -1,5 +1,5 @@
 //! The rate of a node's outgoing snapshots. It grows while clients do not notice the transfer, and halves when their latency
-//! suffers, like the window of a TCP sender (`docs/decisions/repair.md`).
+//! suffers, like the window of a TCP sender (`docs/design/placement.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

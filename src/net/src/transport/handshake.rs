@@ -18,7 +18,7 @@ use super::Lane;
 /// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
 const MAGIC: [u8; 8] = *b"QRPEER\r\n";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
-/// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
+/// adjacent versions, which allows rolling upgrades (`docs/design/formats.md`).
 pub(super) const PROTOCOL_VERSION: u16 = 1;
 const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION.saturating_sub(1)..=PROTOCOL_VERSION + 1;
 

@@ -1,5 +1,5 @@
 //! Node liveness: a thread that notifies the peers while this node's event loop is stalled, so that they do
-//! not mistake one slow command for a failure (`docs/decisions/liveness.md`).
+//! not mistake one slow command for a failure (`docs/design/failover.md`).
 //!
 //! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
 //! neither node. It sends stall notices only during a stall, and for at most [`STALL_MAX`]. A dead or paused

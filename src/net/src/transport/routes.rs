@@ -1,4 +1,4 @@
-//! The route table: decides how this node connects to each peer (`docs/decisions/partial-failures.md`). Pure: probe
+//! The route table: decides how this node connects to each peer (`docs/design/transport.md`). Pure: probe
 //! results and the passing of time are arguments.
 //!
 //! Each node probes its direct link to every peer, and the probes carry the sender's view of its own links. From these

@@ -1,4 +1,4 @@
-//! Completes heavy reads off the event loop (`docs/decisions/heavy-reads.md`).
+//! Completes heavy reads off the event loop (`docs/design/large-values.md`).
 //!
 //! A replica returns a frozen clone for a heavy read. The reader on the same node works on that clone. For a peer, the
 //! replica's node executes the command, or keeps the clone of a range read and serves it piece by piece.

@@ -1,4 +1,4 @@
-//! Executes the commands of a pipeline in program order (`docs/decisions/pipeline-order.md`).
+//! Executes the commands of a pipeline in program order (`docs/design/pipelines.md`).
 //!
 //! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment is one
 //! proposal if its keys are in one group, and otherwise one cross-group transaction. Without an order across

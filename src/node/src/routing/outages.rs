@@ -1,4 +1,4 @@
-//! The groups that have no quorum, and the requests that need not wait for them (`docs/decisions/quorum-loss.md`).
+//! The groups that have no quorum, and the requests that need not wait for them (`docs/design/recovery.md`).
 //!
 //! The control plane reports the outages. A wrong report costs only availability.
 

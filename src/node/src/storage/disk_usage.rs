@@ -1,4 +1,4 @@
-//! The disk space that a node has, and the space that its data needs (`docs/decisions/resource-plan.md`).
+//! The disk space that a node has, and the space that its data needs (`docs/design/resource-budgets.md`).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The registry of this node's frozen views: copy-on-write clones that outlive a request (`docs/decisions/heavy-reads.md`).
+//! The registry of this node's frozen views: copy-on-write clones that outlive a request (`docs/design/large-values.md`).
 //!
 //! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The pages that only views
 //! retain are measured periodically, count towards the node's memory, and are limited. Readers have only an ID, so a view

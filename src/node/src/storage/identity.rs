@@ -58,7 +58,7 @@ pub struct Configured {
     pub users: BTreeMap<String, String>,
 }
 
-/// What the surviving nodes must know to finish a recovery (`docs/decisions/quorum-loss.md`).
+/// What the surviving nodes must know to finish a recovery (`docs/design/recovery.md`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRecovery {
     /// Whether `quorate repair` has made all its changes to this data directory.

@@ -363,7 +363,7 @@ impl Storage {
         }
     }
 
-    /// Closes the replicas that have committed entries which their groups have lost (`docs/decisions/divergence.md`).
+    /// Closes the replicas that have committed entries which their groups have lost (`docs/design/recovery.md`).
     pub async fn close_diverged(&self) {
         for replica in self.replicas.all() {
             let (group, Some(divergence)) = (replica.id(), replica.status().divergence().await) else {

@@ -1,4 +1,4 @@
-//! Delegated commits, which make forwarded scripts exactly-once (`docs/decisions/exactly-once.md`).
+//! Delegated commits, which make forwarded scripts exactly-once (`docs/design/exactly-once.md`).
 //!
 //! The client's node begins a proposal and sends its tag with the script. The node that runs the script commits the
 //! replies and the writes atomically. If no response arrives, the client's node recovers the replies or fences the commit.

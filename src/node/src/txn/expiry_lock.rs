@@ -1,4 +1,4 @@
-//! Keeps the fields of latched hashes from expiring while a script runs (`docs/decisions/latches.md`).
+//! Keeps the fields of latched hashes from expiring while a script runs (`docs/design/transactions.md`).
 //!
 //! A latch holds back only requests, but every replica expires fields when it applies the log. The hashes therefore get the
 //! read lock of a prepared transaction, which is replicated. Readers that would see a field expire wait meanwhile.

@@ -1,5 +1,5 @@
 //! Sends an unconditional cross-group write to the node that runs the rounds, exactly once
-//! (`docs/decisions/coordinator.md`).
+//! (`docs/design/transactions.md`).
 //!
 //! The request has a proposal id in each of its groups, under which that group stores its replies at the commit. If no
 //! response arrives, the client's node recovers the replies from all groups, or one group fences the request.

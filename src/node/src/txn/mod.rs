@@ -1,4 +1,4 @@
-//! The commit driver, which makes writes to keys in several groups atomic (`docs/decisions/transactions.md`).
+//! The commit driver, which makes writes to keys in several groups atomic (`docs/design/transactions.md`).
 //!
 //! Each group prepares its share, which locks its keys. The transaction has committed once all have prepared. The first
 //! attempt prepares them in parallel, and waits only briefly for a lock, because that may deadlock. After a conflict, the

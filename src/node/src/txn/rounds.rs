@@ -1,4 +1,4 @@
-//! The queue of unconditional cross-group writes, and the rounds that commit them (`docs/decisions/coordinator.md`).
+//! The queue of unconditional cross-group writes, and the rounds that commit them (`docs/design/transactions.md`).
 //!
 //! A round commits the waiting requests as one transaction, so that they share their log entries and cannot conflict
 //! with each other. The next round follows its `Finish`. Locks provide the safety, so it costs only speed if two

@@ -1,4 +1,4 @@
-//! Writes a command that is much larger than a chunk as several log entries (`docs/decisions/large-commands.md`).
+//! Writes a command that is much larger than a chunk as several log entries (`docs/design/large-values.md`).
 //!
 //! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so it is
 //! atomic and exactly-once like any other write.

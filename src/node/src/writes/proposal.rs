@@ -1,4 +1,4 @@
-//! Exactly-once writes across leader changes (`docs/decisions/exactly-once.md`).
+//! Exactly-once writes across leader changes (`docs/design/exactly-once.md`).
 //!
 //! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node asks the same group, which
 //! either returns the stored replies or promises never to apply that attempt. Only then is the batch sent again.

@@ -1,4 +1,4 @@
-//! Sends a large value to a group in chunks, so that one small command can write it (`docs/decisions/large-values.md`).
+//! Sends a large value to a group in chunks, so that one small command can write it (`docs/design/large-values.md`).
 //!
 //! Staging changes no key, so every error is `not_applied`.
 

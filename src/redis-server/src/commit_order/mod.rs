@@ -1,4 +1,4 @@
-//! Delivers the Pub/Sub messages of transactions in commit order. See `docs/decisions/message-order.md`.
+//! Delivers the Pub/Sub messages of transactions in commit order. See `docs/design/pipelines.md`.
 //!
 //! The sender announces the keys that it will write to every node, commits, and then sends the messages with the
 //! commit's versions. Each node's [`ReorderBuffer`] delays them until no earlier commit can still arrive.

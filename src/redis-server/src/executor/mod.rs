@@ -2,7 +2,7 @@
 //! same group thus share a read index round or a log entry.
 //!
 //! Replies are sent in command order. If a run has a write, its reads and transactions go through the log too, in
-//! order (`docs/decisions/mixed-pipelines.md`). A command's plan decides whether it writes, because some commands can
+//! order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some commands can
 //! do either.
 
 mod pop;

@@ -1,4 +1,4 @@
-//! Scenarios that measure the coordinator of cross-group writes (`docs/decisions/coordinator.md`).
+//! Scenarios that measure the coordinator of cross-group writes (`docs/design/transactions.md`).
 //!
 //! Computation takes no simulated time, so they detect waiting and repeated work, but not a busy CPU.
 

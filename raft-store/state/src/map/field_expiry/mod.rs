@@ -1,4 +1,4 @@
-//! Expiry of hash fields (`docs/decisions/field-expiry.md`).
+//! Expiry of hash fields (`docs/design/time-and-expiry.md`).
 //!
 //! A due field is never hidden. It is removed by a write that gives its key a new version, so one version always has one
 //! content. That happens before every command on the key, and for a limited number of fields after every log entry. A

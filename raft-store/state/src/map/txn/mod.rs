@@ -1,4 +1,4 @@
-//! Cross-group transactions: the state and steps of a commit within one group (`docs/decisions/transactions.md`).
+//! Cross-group transactions: the state and steps of a commit within one group (`docs/design/transactions.md`).
 //!
 //! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction commits
 //! when all its participants have prepared, so no log has to store a decision before the client gets its reply.
