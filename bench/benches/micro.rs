@@ -61,7 +61,8 @@ mod store {
 
     #[divan::bench]
     fn get(bencher: Bencher<'_, '_>) {
-        let (map, next) = (filled(), Cell::new(0));
+        let map = filled();
+        let next = Cell::new(0);
         bencher
             .with_inputs(|| {
                 next.set(next.get() + STEP);
@@ -74,7 +75,8 @@ mod store {
 
     #[divan::bench(args = BATCHES)]
     fn overwrite(bencher: Bencher<'_, '_>, batch: u64) {
-        let (mut map, next) = (filled(), Cell::new(0));
+        let mut map = filled();
+        let next = Cell::new(0);
         bencher
             .counter(ItemsCount::new(batch))
             .with_inputs(|| {

@@ -95,7 +95,8 @@ fn row(system: &str, repeats: &Repeats, ratio: &str) -> String {
     let range = format!("{min:.0}–{max:.0}");
     let known =
         |values: &[f64]| if values.is_empty() { "-".into() } else { format!("{:.1}", spread(values)[1]) };
-    let (cpu, switches) = (known(&repeats.cpu_us), known(&repeats.switches));
+    let cpu = known(&repeats.cpu_us);
+    let switches = known(&repeats.switches);
     let errors = repeats.errors;
     format!(
         "  {system:<24}{median:>9.0}{range:>21}{p50:>9.0}{p99:>9.0}{cpu:>9}{switches:>10}{errors:>7}  {ratio}\n"

@@ -135,7 +135,8 @@ fn outages_count_towards_ttls() {
 #[ignore = "long: simulates several clusters"]
 fn semi_sync_and_async_lose_no_more_than_documented() {
     for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
-        let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });
+        let mut output = Vec::new();
+        let options = Options { profile: focus, ..options() };
         let summary = Sweep { options, ..sweep(0..short_or_full(1, 2), &std::env::temp_dir()) }
             .run(&mut output)
             .unwrap();
@@ -145,7 +146,8 @@ fn semi_sync_and_async_lose_no_more_than_documented() {
 
 /// Simulates seeds under a profile that has a short duration of its own.
 fn assert_valid(profile: Profile, seeds: std::ops::Range<u64>) {
-    let (mut output, options) = (Vec::new(), Options { profile, ..Options::default() });
+    let mut output = Vec::new();
+    let options = Options { profile, ..Options::default() };
     let sweep = Sweep { options, ..sweep(seeds, &std::env::temp_dir()) };
     let summary = sweep.run(&mut output).expect("run the simulator");
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));

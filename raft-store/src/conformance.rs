@@ -129,7 +129,8 @@ async fn startup_applies_entries_known_to_be_committed() {
 
 #[tokio::test]
 async fn crash_between_install_and_purge_is_repaired_at_startup() {
-    let (source_dir, dir) = (quorate_test_dir::tempdir().unwrap(), quorate_test_dir::tempdir().unwrap());
+    let source_dir = quorate_test_dir::tempdir().unwrap();
+    let dir = quorate_test_dir::tempdir().unwrap();
     let (_, mut source) = open(source_dir.path());
     apply(&mut source, entries(1..=50)).await;
     let sent = source.get_snapshot_builder().await.build_snapshot().await.unwrap();

@@ -78,7 +78,8 @@ pub async fn reconcile(
 /// If the log has failed, or if an entry cannot be read.
 pub async fn truncate_conflicting(log: &SharedLog, group: GroupId, last: &LogId) -> io::Result<Option<u64>> {
     let (purged, end) = log.bounds(group)?;
-    let (begin, end) = (purged.map_or(0, |id| id.index + 1), end.map_or(0, |id| id.index));
+    let begin = purged.map_or(0, |id| id.index + 1);
+    let end = end.map_or(0, |id| id.index);
     let mut from = None;
     for index in (begin..=end.min(last.index)).rev() {
         let found = log.fetch(group, index, index + 1, 1).await?;

@@ -148,7 +148,8 @@ impl FromStr for CommandAddress {
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let parse = || {
             let [group, term, index, position] = text.split(':').collect::<Vec<_>>()[..] else { return None };
-            let (group, term) = (group.parse().ok()?, term.parse().ok()?);
+            let group = group.parse().ok()?;
+            let term = term.parse().ok()?;
             Some(Self { group, term, index: index.parse().ok()?, position: position.parse().ok()? })
         };
         parse().ok_or(AddressError("GROUP:TERM:INDEX:POSITION"))
@@ -229,7 +230,8 @@ mod tests {
 
     #[test]
     fn transaction_steps_and_metadata_changes_are_never_skipped() {
-        let (id, txn) = (TxnId(1), Txn::new(Vec::new(), vec![delete(b"a")]));
+        let id = TxnId(1);
+        let txn = Txn::new(Vec::new(), vec![delete(b"a")]);
         for command in [
             Command::Prepare(Prepare::lock(id, txn)),
             Command::Finish(Finish { id, commits: true }),

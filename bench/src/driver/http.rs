@@ -133,7 +133,8 @@ impl Head {
             let Some(colon) = line.iter().position(|&byte| byte == b':') else {
                 bail!("a header without a colon")
             };
-            let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
+            let name = &line[..colon];
+            let value = line[colon + 1..].trim_ascii();
             if name.eq_ignore_ascii_case(b"content-length") {
                 body_bytes = Some(std::str::from_utf8(value)?.parse().context("invalid Content-Length")?);
             }
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn requests_are_well_formed() {
-        let (http, mut out) = (http(), Vec::new());
+        let http = http();
+        let mut out = Vec::new();
         http.encode(Request::Get(7), &mut out);
         let get = "GET /v1/kv/default/0007?consistency=lease HTTP/1.1\r\nhost: 127.0.0.1:7070\r\n\r\n";
         assert_eq!(String::from_utf8(out).unwrap(), get);

@@ -67,7 +67,8 @@ impl Protocol for Memcached {
             ensure!(input.len() <= LINE_BYTES_MAX, "reply line exceeds {LINE_BYTES_MAX} bytes");
             return Ok(None);
         };
-        let (line, rest) = (std::str::from_utf8(&input[..end])?, &input[end + 2..]);
+        let line = std::str::from_utf8(&input[..end])?;
+        let rest = &input[end + 2..];
         let reply = match line {
             "STORED" => Reply::Done,
             "END" => Reply::Miss,
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn requests_are_well_formed() {
-        let (memcached, mut out) = (memcached(), Vec::new());
+        let memcached = memcached();
+        let mut out = Vec::new();
         memcached.encode(Request::Get(7), &mut out);
         memcached.encode(Request::Set(8), &mut out);
         let value = std::str::from_utf8(memcached.shape.value(8)).unwrap();

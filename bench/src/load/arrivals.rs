@@ -89,7 +89,8 @@ mod tests {
     #[tokio::test]
     async fn a_closed_loop_begins_at_once_and_ends() {
         let arrivals = Arrivals::new(Window::from_now(MS, 10 * MS), None).unwrap();
-        let (mut starts, mut batches) = (Vec::new(), 0);
+        let mut starts = Vec::new();
+        let mut batches = 0;
         loop {
             arrivals.take(3, &mut starts).await.unwrap();
             if starts.is_empty() {
@@ -104,7 +105,8 @@ mod tests {
     #[tokio::test]
     async fn open_loop_keeps_scheduled_times_after_a_stall() {
         let arrivals = Arrivals::new(Window::from_now(10 * MS, 40 * MS), Some(1000)).unwrap();
-        let (mut starts, mut all) = (Vec::new(), Vec::new());
+        let mut starts = Vec::new();
+        let mut all = Vec::new();
         loop {
             arrivals.take(4, &mut starts).await.unwrap();
             if starts.is_empty() {

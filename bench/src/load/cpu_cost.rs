@@ -27,7 +27,8 @@ impl Cost {
                 sleep(moment.saturating_duration_since(Instant::now()));
                 Self::so_far(&pids)
             };
-            let (before, after) = (at(window.start)?, at(window.end)?);
+            let before = at(window.start)?;
+            let after = at(window.end)?;
             Ok(Self { cpu_us: after.cpu_us - before.cpu_us, switches: after.switches - before.switches })
         })
     }

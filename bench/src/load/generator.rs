@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn same_seed_generates_the_same_operations() {
-        let (mut one, mut other) = (chooser(Ycsb::E, 100), chooser(Ycsb::E, 100));
+        let mut one = chooser(Ycsb::E, 100);
+        let mut other = chooser(Ycsb::E, 100);
         assert!((0..100).all(|_| one.next() == other.next()));
     }
 }

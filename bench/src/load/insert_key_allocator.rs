@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn failed_numbers_are_allocated_again() {
         let inserted = Inserted::new(0);
-        let (first, second) = (inserted.allocate(), inserted.allocate());
+        let first = inserted.allocate();
+        let second = inserted.allocate();
         inserted.settle(second, true);
         inserted.settle(first, false);
         assert_eq!((inserted.contiguous(), inserted.allocate()), (0, first));

@@ -34,7 +34,8 @@ impl Shape {
     /// Appends key number `n` as zero-padded decimal digits.
     pub(crate) fn push_key(&self, n: u64, out: &mut Vec<u8>) {
         let mut digits = [b'0'; DIGITS_MAX];
-        let (mut rest, mut first) = (n, DIGITS_MAX);
+        let mut rest = n;
+        let mut first = DIGITS_MAX;
         while rest > 0 || first == DIGITS_MAX {
             first -= 1;
             digits[first] = b'0' + (rest % 10) as u8;

@@ -194,7 +194,8 @@ mod tests {
     fn an_interval_is_taken_once() {
         let (mut recorder, start) = recorder(false);
         recorder.succeeded(Kind::Get, start, start + MS);
-        let (mut first, mut second) = (Interval::new().unwrap(), Interval::new().unwrap());
+        let mut first = Interval::new().unwrap();
+        let mut second = Interval::new().unwrap();
         recorder.take_interval(&mut first).unwrap();
         recorder.take_interval(&mut second).unwrap();
         assert_eq!((first.latencies.len(), second.latencies.len()), (1, 0));

@@ -130,7 +130,8 @@ impl<D: Driver> Worker<D> {
     }
 
     fn settle(&self, batch: &mut Batch, index: usize, timed_reply: &TimedReply) {
-        let (operation, due) = (batch.operations[index], batch.due[index]);
+        let operation = batch.operations[index];
+        let due = batch.due[index];
         let mut recorder = self.recorder.lock();
         match &timed_reply.reply {
             Reply::Done => recorder.succeeded(operation.kind, due, timed_reply.at),

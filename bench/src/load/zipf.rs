@@ -74,7 +74,8 @@ mod tests {
     const SAMPLES: u32 = 1_000_000;
 
     fn shares(items: u64, theta: f64) -> Vec<f64> {
-        let (zipf, mut random) = (Zipf::new(items, theta), SmallRng::seed_from_u64(1));
+        let zipf = Zipf::new(items, theta);
+        let mut random = SmallRng::seed_from_u64(1);
         let mut counts = vec![0_u32; items as usize];
         (0..SAMPLES).for_each(|_| counts[zipf.sample(&mut random) as usize] += 1);
         counts.into_iter().map(|count| f64::from(count) / f64::from(SAMPLES)).collect()

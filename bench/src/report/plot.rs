@@ -89,7 +89,8 @@ impl Range {
         match scale {
             Scale::Linear => Self { scale, low: 0.0, high: if high > 0.0 { high } else { 1.0 } },
             Scale::Log => {
-                let (low, high) = (low.log10().floor(), high.log10().ceil());
+                let low = low.log10().floor();
+                let high = high.log10().ceil();
                 Self { scale, low, high: if high > low { high } else { low + 1.0 } }
             }
         }

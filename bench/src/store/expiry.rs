@@ -108,7 +108,8 @@ impl ExpiryArguments {
 
     fn drive(&self) -> anyhow::Result<Run> {
         let dir = scratch(self.dir.as_ref())?;
-        let (log, store) = (open_log(dir.path())?, open_snapshots(dir.path())?);
+        let log = open_log(dir.path())?;
+        let store = open_snapshots(dir.path())?;
         let mut replica = Replica::new(0, &log, &store);
         runtime()?.block_on(async {
             for entry in self.filling() {
@@ -128,13 +129,16 @@ impl ExpiryArguments {
     async fn drive_phases(&self, replica: &mut Replica) -> anyhow::Result<Run> {
         let zero = Instant::now();
         let mut driver = Driver::new(zero, self.rate, |k| self.write(k));
-        let (mut proposed, mut phases) = (Vec::new(), Vec::new());
-        let (mut pending_max, mut drained) = (0, Duration::ZERO);
+        let mut proposed = Vec::new();
+        let mut phases = Vec::new();
+        let mut pending_max = 0;
+        let mut drained = Duration::ZERO;
         for phase in ["before", "burst", "drain", "after"] {
             let mut samples = Samples::new()?;
             loop {
                 proposed.extend(driver.step(replica, &mut samples).await?);
-                let (now_ms, first) = (driver.now_ms(), replica.map().read().next_deadline());
+                let now_ms = driver.now_ms();
+                let first = replica.map().read().next_deadline();
                 pending_max = pending_max.max(pending(now_ms, first, self.expire));
                 let empty = first.is_none_or(|first| first >= LATER_MS);
                 let over = match phase {

@@ -44,7 +44,9 @@ pub(crate) fn run(arguments: &MapArguments) -> anyhow::Result<Vec<Table>> {
     let mut table = Table::new(title, ["operation", "batch", "median_ns", "best_ns"]);
     table.row(row("get", 1, arguments.rounds(|round| arguments.get(&map, round))?));
     for batch in [1, LARGE_BATCH] {
-        let (mut inserts, mut overwrites, mut deletes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut inserts = Vec::new();
+        let mut overwrites = Vec::new();
+        let mut deletes = Vec::new();
         for round in 0..ROUNDS as u64 {
             let new = *keys..*keys + arguments.operations;
             inserts.push(arguments.change(&mut map, batch, new.clone().map(|n| arguments.set(n)))?);

@@ -131,7 +131,8 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<Vec<Table>> {
 }
 
 fn child_arguments(keys: u64, value_bytes: usize, deadlines: Deadlines) -> Vec<String> {
-    let (keys, value_bytes) = (keys.to_string(), value_bytes.to_string());
+    let keys = keys.to_string();
+    let value_bytes = value_bytes.to_string();
     let args = [
         "store",
         "memory-one",

@@ -34,13 +34,15 @@ pub(crate) fn resident_bytes() -> anyhow::Result<u64> {
 /// Resident pages less those of files and shared memory.
 fn anonymous_pages(statm: &str) -> Option<u64> {
     let mut fields = statm.split_whitespace().skip(1).map(str::parse::<u64>);
-    let (resident, shared) = (fields.next()?.ok()?, fields.next()?.ok()?);
+    let resident = fields.next()?.ok()?;
+    let shared = fields.next()?.ok()?;
     resident.checked_sub(shared)
 }
 
 /// [`resident_bytes`] once they have stayed within a thousandth for two seconds.
 pub(crate) fn settled_bytes() -> anyhow::Result<u64> {
-    let (mut reference, mut same) = (resident_bytes()?, 0);
+    let mut reference = resident_bytes()?;
+    let mut same = 0;
     for _ in 0..SETTLE_SAMPLES_MAX {
         std::thread::sleep(SETTLE_INTERVAL);
         let now = resident_bytes()?;
@@ -66,8 +68,10 @@ pub(crate) struct MemoryPeak {
 impl MemoryPeak {
     /// Begins to watch.
     pub(crate) fn watch() -> Self {
-        let (stop, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stopped, highest) = (stop.clone(), peak.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let peak = Arc::new(AtomicU64::new(0));
+        let stopped = stop.clone();
+        let highest = peak.clone();
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 highest.fetch_max(resident_bytes().unwrap_or(0), Ordering::Relaxed);

@@ -52,7 +52,8 @@ struct SnapshotCost {
 pub(crate) fn run(arguments: &SnapshotArguments) -> anyhow::Result<Vec<Table>> {
     let dir = scratch(arguments.dir.as_ref())?;
     let runtime = runtime()?;
-    let (log, store) = (open_log(dir.path())?, open_snapshots(dir.path())?);
+    let log = open_log(dir.path())?;
+    let store = open_snapshots(dir.path())?;
     let mut replica = Replica::new(0, &log, &store);
     let snapshot_dir = dir.path().join("snapshots");
     let (mut writes, mut costs) = tables(arguments);

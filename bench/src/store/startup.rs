@@ -153,7 +153,8 @@ impl StartArguments {
 
     /// Fills the groups, takes their snapshots, and then appends the tail to the log.
     pub(crate) fn build(&self, dir: &Path, value_bytes: usize) -> anyhow::Result<()> {
-        let (log, store) = (open_log(dir)?, open_snapshots(dir)?);
+        let log = open_log(dir)?;
+        let store = open_snapshots(dir)?;
         let keys = self.bytes / u64::from(self.groups) / (KEY_BYTES + value_bytes) as u64;
         runtime()?.block_on(async {
             let mut replicas = Vec::new();
@@ -183,7 +184,8 @@ async fn append(
     mut entries: impl Iterator<Item = CommandBatch>,
     (bytes, commands): (u64, u64),
 ) -> anyhow::Result<()> {
-    let (mut appended, mut written) = (0, 0);
+    let mut appended = 0;
+    let mut written = 0;
     while appended < bytes && written < commands {
         let some: Vec<CommandBatch> = entries.by_ref().take(APPENDED_AT_ONCE).collect();
         appended += some.iter().map(|entry| entry.as_bytes().len() as u64).sum::<u64>();
@@ -204,7 +206,8 @@ pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
 
 /// Opens, loads and catches up.
 pub(crate) fn measure(arguments: &OneArguments) -> anyhow::Result<(Phases, Vec<Replica>)> {
-    let (dir, runtime) = (&arguments.data_dir, runtime()?);
+    let dir = &arguments.data_dir;
+    let runtime = runtime()?;
     let mut phases = Phases::default();
     let log = timed(&mut phases.open_log, || open_log(dir))?;
     let store = timed(&mut phases.open_snapshots, || open_snapshots(dir))?;
@@ -225,7 +228,8 @@ async fn each<W: Future<Output = anyhow::Result<Replica>> + Send + 'static>(
     parallel: bool,
     work: impl Fn(Replica) -> W,
 ) -> anyhow::Result<Vec<Replica>> {
-    let (mut running, mut done) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut done = Vec::new();
     for replica in replicas {
         let task = tokio::spawn(work(replica));
         if parallel {

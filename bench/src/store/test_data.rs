@@ -80,7 +80,8 @@ pub(crate) fn shuffled(count: u64, round: u64) -> impl Iterator<Item = u64> {
     let mask = (1_u64 << half_bits) - 1;
     let permute = move |number: u64| {
         (0..4).fold(number, |number, key| {
-            let (left, right) = (number >> half_bits, number & mask);
+            let left = number >> half_bits;
+            let right = number & mask;
             right << half_bits | (left ^ (mix(right ^ mix(key + 4 * round)) & mask))
         })
     };

@@ -29,7 +29,9 @@ fn a_snapshot_is_measured_at_each_rate() {
     assert_eq!((writes.len(), costs.len()), (4, 2));
     let number = |column| writes.cell(0, column).as_f64().unwrap();
     // Writes scheduled during the last step are not written yet.
-    let (count, seconds, late) = (number("writes"), number("seconds"), number("max_us") / 1e6);
+    let count = number("writes");
+    let seconds = number("seconds");
+    let late = number("max_us") / 1e6;
     let most = 500.0 * (seconds + late) + 2.0;
     assert!(
         count <= most && count >= 500.0 * (seconds - late) - 2.0,

@@ -164,7 +164,8 @@ impl Timeline {
 
     /// Returns whether the request had a working majority, and enough time to reach it, before `end_ns`.
     fn must_finish_by(&self, request: &ClientRequest, end_ns: u64) -> bool {
-        let (mut failed, mut cut) = (BTreeSet::new(), BTreeSet::new());
+        let mut failed = BTreeSet::new();
+        let mut cut = BTreeSet::new();
         let mut last_failure_ns = request.call_ns;
         for impairment in self.affecting(request, end_ns) {
             let mut from_ns = impairment.from_ns;

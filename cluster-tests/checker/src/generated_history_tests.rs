@@ -46,7 +46,8 @@ fn stale_read_result_is_rejected() {
         let mut history = generate(&shape(mix, 7));
         let hit = |output: &Option<Output>| matches!(output, Some(Output::Read(Some(_))));
         let first = history.iter().position(|op| hit(&op.output)).unwrap();
-        let (key, output) = (history[first].key.clone(), history[first].output.clone());
+        let key = history[first].key.clone();
+        let output = history[first].output.clone();
         let last = history.iter().rposition(|op| op.key == key && hit(&op.output)).unwrap();
         history[last].output = output;
         let verdict = check(&history);

@@ -114,7 +114,8 @@ pub fn explain<M: Model<Op = Operation>>(model: &M, operations: &[Operation]) ->
 
 fn stuck_at(operations: &[&Operation], stuck: &Stuck) -> String {
     let intervals: Vec<_> = operations.iter().copied().filter_map(interval).collect();
-    let (placed, all) = (stuck.placed.len(), intervals.len());
+    let placed = stuck.placed.len();
+    let all = intervals.len();
     let blocked = describe(intervals[stuck.blocked].op);
     format!(
         "after linearizing {placed} of {all} operations, with the key in state {}, no order explains \
@@ -172,6 +173,7 @@ fn interval(op: &Operation) -> Option<Interval<'_, Operation>> {
 pub fn describe(op: &Operation) -> String {
     let Operation { client, node, call_ns, return_ns, input, output, outcome, .. } = op;
     let output = output.as_ref().map_or(String::new(), |o| format!(" {o:?}"));
-    let (called, returned) = (call_ns / 1000, return_ns / 1000);
+    let called = call_ns / 1000;
+    let returned = return_ns / 1000;
     format!("client {client} at node {node}, {called}..{returned} µs: {input:?} → {outcome:?}{output}")
 }

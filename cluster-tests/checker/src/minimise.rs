@@ -87,7 +87,8 @@ fn cut_tail(
         indices.sort_unstable();
         indices
     };
-    let (mut good, mut bad) = (0, retained.len());
+    let mut good = 0;
+    let mut bad = retained.len();
     while good + 1 < bad {
         let middle = usize::midpoint(good, bad);
         if fails(&sorted(retained[..middle].to_vec())) { bad = middle } else { good = middle }

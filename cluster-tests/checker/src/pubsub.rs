@@ -44,7 +44,8 @@ pub enum Anomaly {
 /// that has an anomaly.
 pub fn check<'a>(published: &'a [Published], subscription: &'a Subscription) -> Vec<(Anomaly, &'a str)> {
     let indexes: BTreeMap<&str, usize> = published.iter().map(|one| one.message.as_str()).zip(0..).collect();
-    let (mut anomalies, mut received) = (Vec::new(), BTreeSet::new());
+    let mut anomalies = Vec::new();
+    let mut received = BTreeSet::new();
     // The index of the latest message that has arrived from each publisher.
     let mut latest: BTreeMap<usize, usize> = BTreeMap::new();
     for message in subscription.received.iter().map(String::as_str) {

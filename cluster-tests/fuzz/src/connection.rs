@@ -16,7 +16,8 @@ const COMMANDS_MAX: usize = 64;
 /// # Panics
 /// If a property is violated.
 pub fn check(bytes: &[u8]) {
-    let (mut parser, mut server) = (Parser::new(Limits::for_values(VALUE_BYTES_MAX)), Server::new());
+    let mut parser = Parser::new(Limits::for_values(VALUE_BYTES_MAX));
+    let mut server = Server::new();
     let mut input = BytesMut::from(bytes);
     for _ in 0..COMMANDS_MAX {
         let Ok(Some(frame)) = parser.next(&mut input) else { return };
@@ -46,7 +47,9 @@ mod tests {
     /// Most mutated commands must be valid, or fuzzing would exercise little beyond argument parsing.
     #[test]
     fn mutated_commands_both_succeed_and_fail() {
-        let (mut server, mut replies, mut errors) = (Server::new(), 0, 0);
+        let mut server = Server::new();
+        let mut replies = 0;
+        let mut errors = 0;
         for number in 0..200 {
             let mut parser = Parser::new(Limits::for_values(VALUE_BYTES_MAX));
             let mut input = BytesMut::from(&Mutator::of(number).connection()[..]);

@@ -41,7 +41,9 @@ pub fn check(bytes: &[u8]) {
 
 /// Parses all commands from a sequence of chunks.
 pub fn parse<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Parsed {
-    let (mut parser, mut buffer, mut frames) = (Parser::new(LIMITS), BytesMut::new(), Vec::new());
+    let mut parser = Parser::new(LIMITS);
+    let mut buffer = BytesMut::new();
+    let mut frames = Vec::new();
     for chunk in chunks {
         buffer.extend_from_slice(chunk);
         loop {
@@ -69,7 +71,8 @@ fn split_into_chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let sum =
         bytes.iter().fold(bytes.len(), |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte)));
     let len_max = if sum.is_multiple_of(4) { 1 } else { CHUNK_BYTES_MAX };
-    let (mut rest, mut next) = (bytes, sum);
+    let mut rest = bytes;
+    let mut next = sum;
     std::iter::from_fn(move || {
         next = next.wrapping_mul(0x2545_f491_4f6c_dd1d).wrapping_add(1);
         let len = (1 + (next >> 32) % len_max).min(rest.len());
@@ -124,7 +127,9 @@ mod tests {
     /// Inputs must get past the command header, or fuzzing would exercise little.
     #[test]
     fn mutated_pipelines_cover_commands_and_errors() {
-        let (mut valid, mut commands, mut errors) = (0, 0, std::collections::BTreeSet::new());
+        let mut valid = 0;
+        let mut commands = 0;
+        let mut errors = std::collections::BTreeSet::new();
         for number in 0..20_000 {
             let (frames, error) = parse([&Mutator::of(number).pipeline()[..]]);
             valid += usize::from(error.is_none());

@@ -69,7 +69,8 @@ impl ListClients {
     /// Starts clients that connect to the standalone ports of these nodes.
     pub fn start(nodes: &[(u64, SocketAddr)], clients: u64, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let (succeeded, epoch) = (Arc::<AtomicU64>::default(), Instant::now());
+        let succeeded = Arc::<AtomicU64>::default();
+        let epoch = Instant::now();
         let next_set_list = Arc::new(AtomicU64::new(RECENT_SET_LISTS));
         let mut tasks = JoinSet::new();
         for id in 0..clients {

@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn ports_are_distinct_and_used_ones_are_skipped() {
-        let (one, two) = (free().unwrap(), free().unwrap());
+        let one = free().unwrap();
+        let two = free().unwrap();
         assert_ne!(one, two);
         let row = free_range(3).unwrap().port();
         assert!((row..row + 3).all(is_free));

@@ -100,7 +100,8 @@ impl QueueClients {
     /// Starts `pairs` producers and consumers, which connect to the standalone ports of these nodes.
     pub fn start(nodes: &[(u64, SocketAddr)], pairs: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let (mut tasks, popped) = (JoinSet::new(), Arc::<AtomicU64>::default());
+        let mut tasks = JoinSet::new();
+        let popped = Arc::<AtomicU64>::default();
         let nodes: Vec<SocketAddr> = nodes.iter().map(|(_, address)| *address).collect();
         for id in 0..pairs {
             tasks.spawn(produce(nodes.clone(), id, stopped.clone()));
@@ -136,7 +137,8 @@ impl QueueClients {
 }
 
 async fn produce(nodes: Vec<SocketAddr>, id: u64, stopped: watch::Receiver<bool>) -> QueueHistory {
-    let (mut resp, mut history) = (RespClient::default(), QueueHistory::default());
+    let mut resp = RespClient::default();
+    let mut history = QueueHistory::default();
     for (number, node) in (id * NUMBERS_STEP..).zip(nodes.iter().cycle()) {
         if *stopped.borrow() {
             break;
@@ -155,7 +157,8 @@ async fn consume(
     stopped: watch::Receiver<bool>,
     popped: Arc<AtomicU64>,
 ) -> QueueHistory {
-    let (mut resp, mut history) = (RespClient::default(), QueueHistory::default());
+    let mut resp = RespClient::default();
+    let mut history = QueueHistory::default();
     for node in nodes.iter().cycle().skip(first % nodes.len()) {
         if *stopped.borrow() {
             break;

@@ -47,7 +47,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counter_may_grow_slowly_but_not_stall() {
-        let (counter, second) = (AtomicU64::new(7), Duration::from_secs(1));
+        let counter = AtomicU64::new(7);
+        let second = Duration::from_secs(1);
         let add = async |times| {
             for _ in 0..times {
                 sleep(second / 2).await;

@@ -139,7 +139,9 @@ impl Client {
         if results.iter().any(|one| one.outcome == Outcome::Unknown) {
             self.process += operation_generator::PROCESSES_STEP;
         }
-        let (id, node, call_ns) = (self.id, waiting.node, waiting.called_ns);
+        let id = self.id;
+        let node = waiting.node;
+        let call_ns = waiting.called_ns;
         let operation = |((key, input), one): ((String, Input), OperationResult)| {
             let error = expired_value_error(&one).unwrap_or(one.error);
             let OperationResult { outcome, output, time_ms, age_ms, is_from_near_cache, .. } = one;
@@ -194,7 +196,8 @@ impl Client {
         };
         self.state = State::Waiting(waiting);
         let at_ns = now_ns + self.random.random_range(0..=NETWORK_DELAY_NS);
-        let (timeout, api) = (Duration::from_millis(timeout_ms), ApiPath::of(self.id));
+        let timeout = Duration::from_millis(timeout_ms);
+        let api = ApiPath::of(self.id);
         Some(Request { node, at_ns, operations, timeout, api, responder: sender })
     }
 
@@ -209,7 +212,8 @@ pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its d
 
 /// Checks that a read does not return a value whose deadline is at or before the reported group time.
 fn expired_value_error(one: &OperationResult) -> Option<String> {
-    let (deadline, time_ms) = (one.deadline?, one.time_ms?);
+    let deadline = one.deadline?;
+    let time_ms = one.time_ms?;
     let read = matches!(one.output, Some(Output::Read(Some(_))));
     (read && deadline <= time_ms)
         .then(|| format!("{EXPIRED_VALUE_RETURNED}: {deadline} at group time {time_ms}"))

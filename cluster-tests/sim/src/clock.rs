@@ -73,7 +73,8 @@ impl Clock {
 
     /// Simulates a power loss: the boot clock resets and the wall clock continues.
     pub fn power_loss(&self) {
-        let (wall, boot) = (self.wall(), 2 * SECOND);
+        let wall = self.wall();
+        let boot = 2 * SECOND;
         self.base_ns.set(boot);
         self.suspended_ns.set(0);
         self.wall_offset_ms.set(wall - (boot / MS).cast_signed());
@@ -156,7 +157,8 @@ mod tests {
     #[test]
     fn drift_suspend_and_jump_affect_the_right_clocks() {
         let clock = clock();
-        let (boot, wall) = (clock.boot_ns(), clock.wall_ms());
+        let boot = clock.boot_ns();
+        let wall = clock.wall_ms();
         clock.drift(10_000);
         clock.advance(100 * SECOND);
         assert_eq!((clock.boot_ns() - boot, clock.wall_ms() - wall), (101 * SECOND, 101_000));

@@ -136,7 +136,8 @@ pub(crate) fn read(
     keys: Vec<Key>,
 ) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
     let (sender, mut receiver) = oneshot::channel();
-    let (consistency, max_staleness) = (Consistency::Linearizable, None);
+    let consistency = Consistency::Linearizable;
+    let max_staleness = None;
     let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Metadata };
     let reads: Vec<Read> = keys.into_iter().map(read).collect();
     let count = reads.len();

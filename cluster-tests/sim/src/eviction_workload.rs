@@ -49,7 +49,8 @@ pub(crate) struct EvictionWorkload {
 
 impl EvictionWorkload {
     pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
-        let (random, pause_ns) = (seed.stream("crowd of writers"), plan.pause_ns);
+        let random = seed.stream("crowd of writers");
+        let pause_ns = plan.pause_ns;
         Self {
             random,
             keys_max: plan.eviction_keys_max,
@@ -87,7 +88,8 @@ impl EvictionWorkload {
             match self.random.random_bool(0.5) {
                 true => machine.spawn(|node| async move { read(&node, keys).await }),
                 false => {
-                    let (ttl_ms, last_writes) = (self.ttl_ms(), self.last_writes.clone());
+                    let ttl_ms = self.ttl_ms();
+                    let last_writes = self.last_writes.clone();
                     machine.spawn(move |node| async move { write(&node, keys, ttl_ms, last_writes).await });
                 }
             }
@@ -122,9 +124,12 @@ async fn write(node: &ClusterNode, keys: Vec<Key>, ttl_ms: Option<u64>, last_wri
     let expiry = ttl_ms.map_or(Expiry::Default, Expiry::JitteredMs);
     let condition =
         if ttl_ms.is_some_and(|ttl_ms| ttl_ms % 2 == 0) { Condition::Absent } else { Condition::None };
-    let (value, content) = (Bytes::from_static(&[b'c'; 100]), Content::Octets);
+    let value = Bytes::from_static(&[b'c'; 100]);
+    let content = Content::Octets;
     let set = |key: &Key| {
-        let (key, value, content) = (key.clone(), value.clone(), content.clone());
+        let key = key.clone();
+        let value = value.clone();
+        let content = content.clone();
         Command::Set(Set { key, value, content, expiry, condition })
     };
     last_writes.begin(&keys);

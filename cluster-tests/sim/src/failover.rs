@@ -121,7 +121,8 @@ impl Cluster {
 
     /// Returns the effect of the conditions of a link, or `None` if the cluster must work as usual over it.
     pub(crate) fn link_effect(&self, from: u64, to: u64) -> Option<Effect> {
-        let (link, usual) = (self.network.link(from, to), self.plan.link);
+        let link = self.network.link(from, to);
+        let usual = self.plan.link;
         if link.cut || link.refuses || link.drops_connects {
             Some(Effect::LinkFailure(from, to))
         } else if link.loss_ppm > usual.loss_ppm || link.bytes_per_ms < usual.bytes_per_ms {

@@ -61,7 +61,8 @@ pub(crate) fn read_reply(builder: ReadReplyBuilder, found: ReadOk) -> Value {
 }
 
 pub(crate) fn read_result(builder: ReadReplyBuilder, found: ReadOk) -> OperationResult {
-    let (time_ms, age_ms) = (found.time_ms, found.staleness_ms);
+    let time_ms = found.time_ms;
+    let age_ms = found.staleness_ms;
     OperationResult { age_ms, ..classify(&Input::default(), read_reply(builder, found), time_ms) }
 }
 

@@ -69,7 +69,8 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     if !run.cluster.plan.faults.contains(&Fault::MoveSlots) {
         return Ok(());
     }
-    let (name, write) = ("moving", Input::Set { value: "v".to_owned(), ttl_ms: Some(MOVING_TTL_MS) });
+    let name = "moving";
+    let write = Input::Set { value: "v".to_owned(), ttl_ms: Some(MOVING_TTL_MS) };
     let field = format!("{MOVING_HASH}.0");
     retry_until_ok(run, number, &field, &write)?;
     retry_until_ok(run, number, name, &write)?;
@@ -77,7 +78,8 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     let slot = request::key(name).slot();
     for to in 1..=run.cluster.plan.groups {
         run.pass(SECOND / 2)?;
-        let (mut moved, mut done) = (start_migration(&run.cluster, number, slot, to), None);
+        let mut moved = start_migration(&run.cluster, number, slot, to);
+        let mut done = None;
         run.until("a slot moves", WITHIN_NS, |cluster| {
             let result = moved.try_recv();
             // A fault injected before healing can still stop the node and drop the request.
@@ -237,7 +239,8 @@ fn begin(
 fn record(cluster: &mut Cluster, node: u64, key: &str, input: &Input, call_ns: u64, result: OperationResult) {
     let return_ns = cluster.stamp();
     let OperationResult { outcome, output, time_ms, error, .. } = result;
-    let (key, input) = (key.to_owned(), input.clone());
+    let key = key.to_owned();
+    let input = input.clone();
     let process = CLIENT + return_ns;
     let operation = Operation {
         client: CLIENT,

@@ -305,7 +305,8 @@ impl Machine {
 
     /// Makes one of the next writes or flushes of the snapshot store fail.
     pub(crate) fn fail_snapshot(&self, random: &mut StdRng) {
-        let (nth, kind) = (random.random_range(0..=WRITES_TILL_FAULT), io::ErrorKind::Other);
+        let nth = random.random_range(0..=WRITES_TILL_FAULT);
+        let kind = io::ErrorKind::Other;
         match random.random_range(0..3) {
             0 => self.snapshots.fail_write(nth, kind),
             1 => self.snapshots.fail_flush(nth % 2, FlushFault::Before(kind)),

@@ -83,7 +83,8 @@ fn check_progress(
     let leaders = |cluster: &Cluster| {
         (0..=cluster.plan.groups).map(|group| cluster.leader_of(group)).collect::<Vec<_>>()
     };
-    let (before, nodes) = (leaders(&run.cluster), nodes_that_must_serve(&run.cluster, voters, majority));
+    let before = leaders(&run.cluster);
+    let nodes = nodes_that_must_serve(&run.cluster, voters, majority);
     let names = operation_generator::for_each_group(run.cluster.plan.groups);
     for input in
         [Input::Get(Consistency::Linearizable), Input::Set { value: "lasting".to_owned(), ttl_ms: None }]

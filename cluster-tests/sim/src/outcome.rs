@@ -61,7 +61,8 @@ pub struct Outcome {
 impl Outcome {
     /// The outcome of a simulation that produced only a violation.
     pub(crate) fn from_violation(seed: u64, violation: Violation) -> Self {
-        let (history, transactions) = (Vec::new(), Vec::new());
+        let history = Vec::new();
+        let transactions = Vec::new();
         Self {
             seed,
             violation: Some(violation),

@@ -83,7 +83,8 @@ impl Shared {
 
 impl OriginWorkload {
     pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
-        let (random, pause_ns) = (seed.stream("origin"), plan.pause_ns);
+        let random = seed.stream("origin");
+        let pause_ns = plan.pause_ns;
         Self { random, is_enabled: plan.has_origin, pause_ns, next_ns: 0, shared: Shared::default() }
     }
 
@@ -94,7 +95,8 @@ impl OriginWorkload {
             return;
         }
         self.next_ns = now_ns + self.random.random_range(0..=self.pause_ns);
-        let (shared, index) = (self.shared.clone(), self.random.random_range(0..FETCHED.len()));
+        let shared = self.shared.clone();
+        let index = self.random.random_range(0..FETCHED.len());
         let duration = Duration::from_millis(self.random.random_range(0..=2 * LEASE_MS));
         match self.random.random_range(0..10) {
             0..4 => machine.spawn(move |node| async move { fetch(&node, index, duration, &shared).await }),
@@ -153,8 +155,8 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
             format!("a write with a stale fencing token was applied: {fences:?}"),
         ));
     }
-    let (sent, acknowledged) =
-        (shared.acknowledged.len() as u64, shared.acknowledged.iter().filter(|one| **one).count() as u64);
+    let sent = shared.acknowledged.len() as u64;
+    let acknowledged = shared.acknowledged.iter().filter(|one| **one).count() as u64;
     if counted < acknowledged || counted > sent && !idempotency_records_expired(run) {
         let detail =
             format!("{acknowledged} of {sent} requests were acknowledged, but {counted} were counted");
@@ -178,14 +180,17 @@ fn key(name: &str) -> Key {
 }
 
 fn read(name: &str) -> Read {
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let consistency = Consistency::Linearizable;
+    let part = ValuePart::Full;
     Read { key: key(name), consistency, max_staleness: None, part }
 }
 
 /// Reads a key through the cache.
 async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Shared) {
-    let (name, least) = (FETCHED[index], shared.lock().floors[index]);
-    let (within, refresh) = (Duration::from_millis(LEASE_MS), Duration::ZERO);
+    let name = FETCHED[index];
+    let least = shared.lock().floors[index];
+    let within = Duration::from_millis(LEASE_MS);
+    let refresh = Duration::ZERO;
     let request = FillOptions { lease_ttl: within, wait_until: Instant::now() + within, refresh };
     let found = node.fill_leases().read_or_fill(read(name), request, Instant::now() + REQUEST_TIMEOUT).await;
     match found {
@@ -202,7 +207,9 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
             let fetched = shared.lock().values[index];
             sleep(duration).await;
             let content = Content::Octets.tagged(Tags::of([name]).expect("a tag of a simulation is short"));
-            let (key, value, expiry) = (key(name), fetched.to_string().into(), Expiry::Never);
+            let key = key(name);
+            let value = fetched.to_string().into();
+            let expiry = Expiry::Never;
             let set = Set { key, value, content, expiry, condition: Condition::None };
             // Later reads check the result.
             let _ = node.fill_leases().write_filled(set, token, Instant::now() + REQUEST_TIMEOUT).await;
@@ -213,7 +220,8 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
 
 /// Updates the origin database and invalidates the cached key.
 async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shared) {
-    let (name, deadline) = (FETCHED[index], Instant::now() + REQUEST_TIMEOUT);
+    let name = FETCHED[index];
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
     let value = {
         let mut shared = shared.lock();
         shared.values[index] += 1;
@@ -237,12 +245,15 @@ async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shar
 /// Appends to a log under a lock, often after the lock has expired.
 async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
     let Ok(lock) = lock_key(NAMESPACE, b"job") else { return };
-    let (ttl_ms, wait_until, owner) = (LEASE_MS, Instant::now(), owner.to_string());
+    let ttl_ms = LEASE_MS;
+    let wait_until = Instant::now();
+    let owner = owner.to_string();
     let request = LockAcquisition { key: lock.clone(), owner, ttl_ms, wait_until };
     let taken = node.locks().acquire(&request, Instant::now() + REQUEST_TIMEOUT).await;
     let Ok(LockResult::Acquired(grant)) = taken else { return };
     sleep(duration).await;
-    let (suffix, content) = (Bytes::from(format!("{} ", grant.fence)), Content::Text);
+    let suffix = Bytes::from(format!("{} ", grant.fence));
+    let content = Content::Text;
     let append =
         Append { key: key("log"), suffix, content, len_max: LOG_BYTES_MAX, condition: Condition::None };
     let fence = Fence { lock, number: grant.fence };

@@ -150,8 +150,8 @@ impl LossWorkload {
             Err(TryRecvError::Closed) => self.node = None,
             Ok(reply) => {
                 let version = if let Reply::Written(written) = reply { Some(written.version) } else { None };
-                let (called, acknowledged_at) =
-                    (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
+                let called = Duration::from_nanos(*called_ns);
+                let acknowledged_at = Duration::from_nanos(now_ns);
                 self.acknowledged.push((
                     key(*called_ns),
                     AcknowledgedWrite { called, acknowledged_at, version, survived: false },
@@ -168,7 +168,9 @@ fn key(called_ns: u64) -> Key {
 }
 
 async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
-    let (content, expiry, condition) = (Content::Octets, Expiry::Default, Condition::None);
+    let content = Content::Octets;
+    let expiry = Expiry::Default;
+    let condition = Condition::None;
     let set = [Command::Set(Set { key: key.clone(), value: Bytes::new(), content, expiry, condition })];
     let written =
         node.write_pipeline(&set, Order::Pipeline, ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT);

@@ -126,7 +126,8 @@ pub(crate) fn command(name: &str, input: &Input) -> Command {
         }
         Input::Append { value } => {
             let suffix = Bytes::copy_from_slice(value.as_bytes());
-            let (content, len_max) = (Content::Text, VALUE_BYTES_CEILING as u64);
+            let content = Content::Text;
+            let len_max = VALUE_BYTES_CEILING as u64;
             Command::Append(Append { key, suffix, content, len_max, condition: Condition::None })
         }
     }
@@ -190,7 +191,8 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
     let (output, deadline) = match ok.reply {
         Reply::Written(written) => {
             let value = written.value.map(|value| String::from_utf8_lossy(&value).into_owned());
-            let (version, created) = (Some(written.version), Some(written.created));
+            let version = Some(written.version);
+            let created = Some(written.created);
             (Output::Written { version, created, value }, written.deadline)
         }
         Reply::Deleted { deleted, version } => (Output::Deleted { deleted, version: Some(version) }, None),
@@ -212,7 +214,8 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
             return OperationResult::failed("unexpected reply type".to_owned());
         }
     };
-    let (output, time_ms) = (Some(output), Some(ok.time_ms));
+    let output = Some(output);
+    let time_ms = Some(ok.time_ms);
     OperationResult {
         outcome: Outcome::Ok,
         output,

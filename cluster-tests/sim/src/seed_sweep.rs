@@ -73,12 +73,14 @@ impl Sweep {
         let (done, failed) = self.done()?;
         let mut summary = Summary { failed, ..Summary::default() };
         let left: Vec<u64> = self.seeds.clone().filter(|seed| !done.contains(seed)).collect();
-        let (started, mut last_progress) = (Instant::now(), Instant::now());
+        let started = Instant::now();
+        let mut last_progress = Instant::now();
         let queue = Mutex::new(left.into_iter());
         let (sender, outcomes) = mpsc::channel();
         std::thread::scope(|scope| -> anyhow::Result<()> {
             for _ in 0..self.jobs.max(1) {
-                let (sender, queue) = (sender.clone(), &queue);
+                let sender = sender.clone();
+                let queue = &queue;
                 scope.spawn(move || {
                     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
                     while let Some(seed) = next() {
@@ -125,7 +127,8 @@ impl Sweep {
 
     /// Seeds that are done, and which of them failed.
     fn done(&self) -> anyhow::Result<(BTreeSet<u64>, Vec<u64>)> {
-        let (mut done, mut failed) = (BTreeSet::new(), Vec::new());
+        let mut done = BTreeSet::new();
+        let mut failed = Vec::new();
         let Some(path) = self.resume.as_ref().filter(|path| path.exists()) else { return Ok((done, failed)) };
         let file = std::fs::File::open(path).with_context(|| format!("opening {}", path.display()))?;
         for line in BufReader::new(file).lines() {

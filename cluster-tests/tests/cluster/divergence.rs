@@ -105,7 +105,8 @@ async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
 /// Makes two nodes acknowledge increments, and restores one of them from an older image. The other stays down.
 async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let [intact, restored, absent] = NODES;
-    let (data_dir, image) = (cluster.data_dir(restored), cluster.dir().join("image"));
+    let data_dir = cluster.data_dir(restored);
+    let image = cluster.dir().join("image");
     set_eventually(cluster.http(intact)?, "before", "the image").await?;
     cluster.kill(absent)?;
     cluster.kill(restored)?;
@@ -124,7 +125,8 @@ async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 async fn assert_divergence_is_reported(cluster: &Cluster) -> anyhow::Result<()> {
     let [intact, restored, _] = NODES;
-    let (node, other) = (cluster.http(intact)?, cluster.http(restored)?);
+    let node = cluster.http(intact)?;
+    let other = cluster.http(restored)?;
     wait::until("the replica is closed", FAILOVER_MAX, async || {
         let nodes = admin::cluster(other).await.ok()?.nodes;
         nodes.iter().any(|node| node.id == intact && node.diverged.contains(&1)).then_some(())

@@ -16,7 +16,8 @@ async fn voters_are_added_and_removed_under_load_through_any_node() -> anyhow::R
         let keys = workload.keys;
         let group = admin::group_of(cluster, "probe").await?;
         let running = workload.start(cluster.endpoints());
-        let (four, five) = (cluster.add_node().await?, cluster.add_node().await?);
+        let four = cluster.add_node().await?;
+        let five = cluster.add_node().await?;
         let ids: Vec<u64> =
             admin::cluster(cluster.http(2)?).await?.nodes.iter().map(|node| node.id).collect();
         assert_eq!(ids, [1, 2, 3, 4, 5]);

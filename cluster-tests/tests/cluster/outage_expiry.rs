@@ -32,7 +32,8 @@ async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
     with_cluster(3, options(), async |cluster| {
         for (write, read) in CASES.into_iter().skip(short_or_full(1, 0)).step_by(short_or_full(2, 1)) {
             let leader = admin::leader(cluster, 1).await?;
-            let (lagging, survivor) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            let lagging = leader % 3 + 1;
+            let survivor = (leader + 1) % 3 + 1;
             let mut history = History::new();
             cluster.kill(lagging)?;
             let load = Workload::default().start(vec![(leader, cluster.http(leader)?)]);
@@ -81,9 +82,10 @@ impl History {
     }
 
     fn record(&mut self, called: Instant, input: Input, output: Output) {
-        let (call_ns, return_ns) =
-            ((called - self.epoch).as_nanos() as u64, self.epoch.elapsed().as_nanos() as u64);
-        let (key, output) = ("token".to_owned(), Some(output));
+        let call_ns = (called - self.epoch).as_nanos() as u64;
+        let return_ns = self.epoch.elapsed().as_nanos() as u64;
+        let key = "token".to_owned();
+        let output = Some(output);
         self.operations.push(Operation {
             key,
             call_ns,

@@ -30,7 +30,8 @@ const NODES: [u64; 3] = [1, 2, 3];
 #[ignore = "needs root, /dev/net/tun and ip"]
 async fn supported_round_trips_cause_no_error_and_no_election() -> anyhow::Result<()> {
     with_network(3, Options::default(), async |cluster| {
-        let (leader, terms_before) = (admin::leader(cluster, 1).await?, terms(cluster).await?);
+        let leader = admin::leader(cluster, 1).await?;
+        let terms_before = terms(cluster).await?;
         for (links, round_trip_ms) in
             [(links_of(leader), 70), (pairs(&NODES).collect(), 55), (pairs(&NODES).collect(), 200)]
         {
@@ -94,7 +95,8 @@ async fn follower_serves_although_its_link_to_the_leader_is_cut() -> anyhow::Res
     for directions in [[true, true], [true, false], [false, true]].into_iter().take(short_or_full(1, 3)) {
         with_network(3, Options::default(), async |cluster| {
             let leader = admin::leader(cluster, 1).await?;
-            let (follower, relay) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            let follower = leader % 3 + 1;
+            let relay = (leader + 1) % 3 + 1;
             let links = [(leader, follower), (follower, leader)].into_iter().zip(directions);
             inject(
                 cluster,
@@ -143,7 +145,8 @@ async fn five_nodes_serve_although_each_reaches_only_its_neighbours() -> anyhow:
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let (node, pong) = (resp_address(cluster, 3)?, Value::Simple("PONG".to_owned()));
+        let node = resp_address(cluster, 3)?;
+        let pong = Value::Simple("PONG".to_owned());
         let is_loading = async || {
             let info = redis(node, &["INFO persistence"]).await?;
             anyhow::Ok(info.bulk_text().context("INFO has failed")?.contains("loading:1"))
@@ -192,7 +195,8 @@ fn inject(cluster: &Cluster, links: Links, conditions: Conditions) -> anyhow::Re
 /// Sends rounds of requests through all nodes at the same time, and returns the errors.
 async fn serve(cluster: &Cluster, rounds: u32, fault: &str) -> anyhow::Result<Vec<String>> {
     let clients = cluster.endpoints_for(Protocol::Resp).into_iter().map(async |(id, node)| {
-        let (mut errors, mut longest) = (Vec::new(), Duration::ZERO);
+        let mut errors = Vec::new();
+        let mut longest = Duration::ZERO;
         for round in 0..rounds {
             if round > 0 {
                 tokio::time::sleep(IDLE).await;

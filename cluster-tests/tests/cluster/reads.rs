@@ -21,7 +21,8 @@ async fn set_through_any_node_is_read_through_every_other_with_8_groups() -> any
 async fn every_pair(cluster: &mut Cluster) -> anyhow::Result<()> {
     for round in 0..10 {
         for (writer, at) in cluster.endpoints() {
-            let (key, value) = (format!("pair-{round}-{writer}"), format!("{round} by {writer}"));
+            let key = format!("pair-{round}-{writer}");
+            let value = format!("{round} by {writer}");
             let version = set(at, &key, &value).await?;
             for (reader, node) in cluster.endpoints() {
                 for consistency in [Consistency::Linearizable, Consistency::Lease] {

@@ -163,7 +163,8 @@ async fn grows_by(acknowledged: &Acknowledged, more: usize) -> anyhow::Result<()
 async fn killed_leader_loses_nothing_with_tls() -> anyhow::Result<()> {
     let _permit = acquire_permit().await?;
     let mut cluster = TlsCluster::start().await?;
-    let (acknowledged, stop) = (Acknowledged::default(), Arc::new(AtomicBool::new(false)));
+    let acknowledged = Acknowledged::default();
+    let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let cli = cluster.cli(&[writer % NODES, (writer + 1) % NODES, (writer + 2) % NODES])?;

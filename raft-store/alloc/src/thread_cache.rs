@@ -78,7 +78,8 @@ impl FreeLists {
     /// The same as for [`add`].
     #[inline]
     unsafe fn add(&self, start: *mut u8, class: usize) -> bool {
-        let (list, block) = (&self.0[class], start.cast::<FreeBlock>());
+        let list = &self.0[class];
+        let block = start.cast::<FreeBlock>();
         let Some(room) = list.room.get().checked_sub(1) else { return false };
         // SAFETY: every block from `malloc` is aligned for a pointer, and large enough for one.
         unsafe { block.write(FreeBlock { next: list.first.replace(NonNull::new(block)) }) };

@@ -148,7 +148,8 @@ pub fn parallel_map<T: Send, R: Send>(pieces: Vec<T>, work: impl Fn(T) -> R + Sy
         return pieces.map(work).collect();
     }
     thread::scope(|scope| {
-        let (work, first) = (&work, pieces.next());
+        let work = &work;
+        let first = pieces.next();
         let others: Vec<_> = pieces.map(|piece| scope.spawn(move || work(piece))).collect();
         let results =
             others.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn slot_is_independent_of_namespace() {
-        let (a, b) = (Key::new(1, b"foo").unwrap(), Key::new(0x0102, b"foo").unwrap());
+        let a = Key::new(1, b"foo").unwrap();
+        let b = Key::new(0x0102, b"foo").unwrap();
         assert_eq!((a.slot(), a.user_key()), (b.slot(), b.user_key()));
         assert_eq!(b.namespace(), 0x0102);
         assert!(a < b);

@@ -62,7 +62,8 @@ impl FreeSpace {
     /// users of the disk see it.
     pub(crate) fn ensure(&self, free: Option<u64>, bytes: u64) -> Result<()> {
         self.fits(free, bytes).inspect_err(|error| {
-            let (needed, mut shortage) = (self.with_reserve(bytes), self.shortage.lock());
+            let needed = self.with_reserve(bytes);
+            let mut shortage = self.shortage.lock();
             if matches!(*shortage, None | Some(Shortage::Predicted { .. })) {
                 *shortage = Some(Shortage::Predicted { needed, reason: error.to_string() });
             }
@@ -146,7 +147,8 @@ mod tests {
 
     #[test]
     fn oversized_write_is_postponed_without_marking_the_disk_full() {
-        let (free_space, free) = (FreeSpace::new(HEADROOM), Some(HEADROOM + 14));
+        let free_space = FreeSpace::new(HEADROOM);
+        let free = Some(HEADROOM + 14);
         let admitted: Vec<u32> = (1..=200).filter(|_| free_space.admits(free, 10)).collect();
         assert_eq!(admitted, [64, 128, 192]);
         assert!(free_space.fits(free, 10).is_err());
@@ -158,7 +160,8 @@ mod tests {
 
     #[test]
     fn observed_shortage_backs_off_exponentially() {
-        let (free_space, free) = (FreeSpace::new(HEADROOM), Some(1 << 40));
+        let free_space = FreeSpace::new(HEADROOM);
+        let free = Some(1 << 40);
         free_space.record_disk_full(free, "quota");
         let admitted: Vec<u32> = (1..=200).filter(|_| free_space.admits(free, 1)).collect();
         assert_eq!(admitted, [1, 2, 4, 8, 16, 32, 64, 128, 192]);

@@ -67,7 +67,8 @@ impl FaultySnapshots {
     /// The copy is unaffected by existing handles, and has no pending faults and no capacity limit.
     pub fn crashed(&self) -> Self {
         let disk = self.0.lock();
-        let (durable, corrupt) = (disk.durable.clone(), disk.corrupt.clone());
+        let durable = disk.durable.clone();
+        let corrupt = disk.corrupt.clone();
         Self(Arc::new(Mutex::new(MemoryDiskState {
             durable,
             corrupt,
@@ -224,7 +225,8 @@ fn countdown<T: Copy>(fault: &mut Option<(u32, T)>) -> Option<T> {
 impl Database for OpenDatabase {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.check()?;
-        let (disk, key) = (self.disk.lock(), (self.volume, key.to_vec()));
+        let disk = self.disk.lock();
+        let key = (self.volume, key.to_vec());
         if disk.corrupt.contains(&key) {
             return self.fail(io::ErrorKind::InvalidData);
         }

@@ -104,7 +104,8 @@ impl StoreFrame {
     pub(crate) fn decode(sealed: &Bytes) -> FrameResult<Self> {
         let mut input = unseal(CHUNK, sealed)?;
         let id = read_id(&mut input)?;
-        let (index, uncompressed_len) = (input.u32()?, input.u32()?);
+        let index = input.u32()?;
+        let uncompressed_len = input.u32()?;
         let compressed = input.take(input.remaining())?;
         Ok(Self { id, index, uncompressed_len, compressed })
     }
@@ -166,12 +167,14 @@ impl StoreChange {
 
     fn read(sealed: &Bytes) -> FrameResult<Self> {
         let mut input = unseal(RECORD, sealed)?;
-        let (order, group) = (input.u64()?, input.u32()?);
+        let order = input.u64()?;
+        let group = input.u32()?;
         if input.remaining() == 0 {
             return Ok(Self { order, group, record: None });
         }
         let id = SnapshotId { group, sequence: input.u64()? };
-        let (chunks, bytes) = (input.u32()?, input.u64()?);
+        let chunks = input.u32()?;
+        let bytes = input.u64()?;
         let record = SnapshotRecord { id, chunks, bytes, meta: SnapshotMetadata::read(&mut input)? };
         Ok(Self { order, group, record: Some(record) })
     }

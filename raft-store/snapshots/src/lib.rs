@@ -155,7 +155,9 @@ impl SnapshotStore {
             }
         }
         let last = state.current.values().map(|current| current.order).max().unwrap_or(0);
-        let (next, changing, state) = (AtomicU64::new(last + 1), Mutex::default(), Mutex::new(state));
+        let next = AtomicU64::new(last + 1);
+        let changing = Mutex::default();
+        let state = Mutex::new(state);
         Ok(Self(Arc::new(StoreShared { disk, next, change_lock: changing, state })))
     }
 
@@ -347,7 +349,8 @@ impl StoreShared {
     }
 
     fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {
-        let (record, id) = (&snapshot.record, snapshot.id());
+        let record = &snapshot.record;
+        let id = snapshot.id();
         let Some(volume) = &snapshot.volume else { return Ok(false) };
         let state = self.state.lock();
         if let Some(old) = state.current.get(&id.group).and_then(|current| current.record.as_ref()) {

@@ -65,7 +65,8 @@ impl SnapshotWriter {
         if frame.len() > SNAPSHOT_CHUNK_BYTES_MAX {
             return Err(SnapshotError::TooLarge(frame.len()));
         }
-        let (group, chunk) = (self.id.group, self.chunks);
+        let group = self.id.group;
+        let chunk = self.chunks;
         let bad = |reason| SnapshotError::BadFrame { group, chunk, reason };
         let frame = StoreFrame::decode(frame).map_err(bad)?;
         let source = *self.source.get_or_insert(frame.id);
@@ -77,7 +78,8 @@ impl SnapshotWriter {
 
     fn append(&mut self, frame: &StoreFrame) -> Result<()> {
         let sealed = frame.encode();
-        let (id, index) = (self.id, self.chunks);
+        let id = self.id;
+        let index = self.chunks;
         self.chunks = index.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
         self.bytes += sealed.len() as u64;
         for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)) {
@@ -170,7 +172,8 @@ impl StoredSnapshot {
 
     /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys. Blocks on the disk.
     pub fn validate(&self, exempt: &[Key]) -> Result<()> {
-        let (mut validator, mut chunk) = (SnapshotValidator::new(exempt), Vec::new());
+        let mut validator = SnapshotValidator::new(exempt);
+        let mut chunk = Vec::new();
         for index in 0..self.chunks() {
             self.read_chunk_into(index, &mut chunk)?;
             validator.push(&chunk)?;
@@ -205,7 +208,8 @@ impl StoredSnapshot {
     }
 
     fn try_read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
-        let (id, missing) = (self.id(), || self.corrupt(index, CorruptReason::Missing));
+        let id = self.id();
+        let missing = || self.corrupt(index, CorruptReason::Missing);
         let volume = self.volume.as_ref().ok_or_else(missing)?;
         let sealed = self.read_pieces(volume, index);
         let sealed = sealed.map_err(|error| error.with_context(format_args!("chunk {index} of {id}")))?;

@@ -295,7 +295,8 @@ mod tests {
     fn long_read_closes_database_periodically() {
         let disk =
             Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
-        let (volume, id) = (Volume::new(1, disk), SnapshotId { group: 1, sequence: 1 });
+        let volume = Volume::new(1, disk);
+        let id = SnapshotId { group: 1, sequence: 1 };
         volume.put(id, b"key", b"value").unwrap();
         volume.flush(id).unwrap();
         let stays_open = || {

@@ -72,7 +72,8 @@ impl LogModel {
     /// Processes the acknowledgements of appends.
     pub(super) fn poll_acks(&mut self) {
         while let Some((number, report)) = self.reports.front_mut() {
-            let (number, result) = (*number, report.try_recv());
+            let number = *number;
+            let result = report.try_recv();
             match result {
                 Ok(Ok(())) => self.durable(number),
                 Ok(Err(_)) => {}

@@ -40,7 +40,8 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(group: GroupId, rng: &mut TestRng) -> Arc<Self> {
-        let (mut term, mut entries) = (2, Vec::new());
+        let mut term = 2;
+        let mut entries = Vec::new();
         for index in 0..ENTRIES {
             term += 2 * u64::from(rng.below(ENTRIES_PER_LEADER) == 0);
             let log_id = LogId { leader_id: LeaderId::new(term, 1), index };
@@ -152,7 +153,9 @@ fn key(number: u64) -> Key {
 }
 
 fn set(number: u64, value: Bytes, expiry: Expiry) -> Command {
-    let (key, content, condition) = (key(number), Content::Octets, Condition::None);
+    let key = key(number);
+    let content = Content::Octets;
+    let condition = Condition::None;
     Command::Set(Set { key, value, content, expiry, condition })
 }
 

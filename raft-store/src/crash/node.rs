@@ -45,8 +45,8 @@ impl Machine {
     /// Returns the disks as a power loss or process kill would leave them now, on a new power supply.
     pub(super) fn after_crash(&self, power: Power, rng: &mut TestRng) -> Self {
         let log = if rng.below(3) == 0 { self.log.after_kill() } else { self.log.crash(rng) };
-        let (log, snapshots) =
-            (log.with_power(power.clone()), self.snapshots.crash(rng).with_power(power.clone()));
+        let log = log.with_power(power.clone());
+        let snapshots = self.snapshots.crash(rng).with_power(power.clone());
         Self { log, snapshots, power }
     }
 
@@ -85,7 +85,8 @@ impl Node {
             Ok(stores) => stores,
             Err(error) => return Err((error, model)),
         };
-        let (mut replicas, mut waiting) = (Vec::new(), model.into_iter());
+        let mut replicas = Vec::new();
+        let mut waiting = model.into_iter();
         while let Some(model) = waiting.next() {
             match Replica::open(&stores, model).await {
                 Ok(replica) => replicas.push(replica),

@@ -39,7 +39,8 @@ impl ReplicaModel {
 
     /// Checks the recovered state against the model.
     async fn check_recovered(&mut self, log: &mut GroupLog, stores: &Stores) -> io::Result<()> {
-        let (found, group) = (read_contents(log).await?, self.history.group);
+        let found = read_contents(log).await?;
+        let group = self.history.group;
         self.log.check(&found);
         let current = stores.snapshots.current(group).map(|current| snapshot_meta(&current)).transpose()?;
         let current = current.and_then(|meta| meta.last_log_id);

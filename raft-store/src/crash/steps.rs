@@ -53,7 +53,8 @@ impl Replica {
     }
 
     async fn diverge(&mut self, count: u64) -> io::Result<()> {
-        let (from, end) = (self.model.agreed_end(), self.model.log.visible().end());
+        let from = self.model.agreed_end();
+        let end = self.model.log.visible().end();
         let entries =
             (end..(end + count).min(ENTRIES)).map(|index| self.model.history.diverging(from, index));
         self.append_all(entries.collect()).await

@@ -52,7 +52,8 @@ impl Case {
     async fn crash_at(&self, cut: u64) {
         let mut rng = TestRng(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ (cut + 1));
         let mut machine = Machine::default().with_power(Power::cut_at(cut));
-        let (mut model, mut steps) = (self.empty_models(), self.plan.as_slice());
+        let mut model = self.empty_models();
+        let mut steps = self.plan.as_slice();
         for crashes in 1.. {
             let outcome = self.run_until_crash(&machine, model, &mut steps).await;
             model = outcome.model;

@@ -164,7 +164,9 @@ async fn long_log_is_complete_after_a_restart() {
     let set = |index: u64| {
         let key = Key::new(DEFAULT_NAMESPACE, b"key").unwrap();
         let value = vec![index as u8; 50_000 + index as usize].into();
-        let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+        let content = Content::Octets;
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         command(index, &Command::Set(Set { key, value, content, expiry, condition }))
     };
     let entries: Vec<_> = (0..99).map(set).collect();
@@ -193,7 +195,8 @@ async fn submitted_index_is_published_once_entries_are_readable() {
 async fn groups_do_not_see_one_another() {
     let dir = quorate_test_dir::tempdir().unwrap();
     let log = open(&dir);
-    let (mut one, mut two) = (GroupLog::new(&log, 1), GroupLog::new(&log, 2));
+    let mut one = GroupLog::new(&log, 1);
+    let mut two = GroupLog::new(&log, 2);
     one.append([blank(0)], IOFlushed::noop()).await.unwrap();
     assert_eq!(two.get_log_state().await.unwrap().last_log_id, None);
     assert!(two.get_log_id(0).await.is_err());

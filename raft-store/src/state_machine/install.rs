@@ -30,7 +30,9 @@ pub(super) async fn commit(
 ) -> io::Result<()> {
     let mut lost = false;
     for attempt in 1.. {
-        let (store, commit_guard, snapshot) = (store.clone(), commit_guard.clone(), snapshot.clone());
+        let store = store.clone();
+        let commit_guard = commit_guard.clone();
+        let snapshot = snapshot.clone();
         let frozen = lost.then(|| map.read().freeze());
         let commit = move || {
             let own = match frozen {

@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn first_entries_of_the_latest_leaders_are_kept() {
         let id = |index: u64| LogId { leader_id: LeaderId { term: index / 2, node_id: 1 }, index };
-        let (mut leaderships, mut encoded) = (Leaderships::default(), Vec::new());
+        let mut leaderships = Leaderships::default();
+        let mut encoded = Vec::new();
         (0..1000).for_each(|index| leaderships.record(id(index)));
         assert!(leaderships.first_entries().eq((1000 - 2 * LEADERSHIPS_MAX as u64..1000).step_by(2).map(id)));
         leaderships.put(&mut encoded);

@@ -252,7 +252,8 @@ impl GroupStateMachine {
         for id in checks {
             self.observer.on_verify(&log_id, id, &map);
         }
-        let (dropped, events) = (map.take_dropped(), map.events().take());
+        let dropped = map.take_dropped();
+        let events = map.events().take();
         if replies.is_ok() {
             // Publish under the lock, so that a reader of the map sees matching changes and log id.
             self.observer.on_changes(&log_id, map.version(), map.change_feed().take());
@@ -298,10 +299,12 @@ impl GroupStateMachine {
         debug_validate(&self.map.read());
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
-        let (frozen, meta) = (self.map.read().freeze(), stored_meta(&meta, &self.leaderships));
+        let frozen = self.map.read().freeze();
+        let meta = stored_meta(&meta, &self.leaderships);
         let frozen = (frozen, self.copy_gate.reader());
-        let (snapshots, commit_guard, rejected) =
-            (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
+        let snapshots = self.snapshots.clone();
+        let commit_guard = self.commit_guard.clone();
+        let rejected = self.rejected.clone();
         GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
     }
 
@@ -413,7 +416,8 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         if let Some(pinned) = self.pin.get() {
             return to_group_snapshot(pinned).map(Some);
         }
-        let (group, snapshots) = (self.group, self.snapshots.clone());
+        let group = self.group;
+        let snapshots = self.snapshots.clone();
         snapshots.current(group).map(to_group_snapshot).transpose()
     }
 }

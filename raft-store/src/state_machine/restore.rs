@@ -89,7 +89,8 @@ impl GroupStateMachine {
         &mut self,
         DecodedBatch { entries, ids, members, all_ids }: DecodedBatch,
     ) -> io::Result<()> {
-        let (map, group) = (self.map.clone(), self.group);
+        let map = self.map.clone();
+        let group = self.group;
         let replayed = blocking(move || {
             let mut map = map.write();
             catch_apply_panic(group, |tracker| {
@@ -117,7 +118,8 @@ pub async fn replay_offline(
     exempt: &[Key],
     mut before: impl FnMut(CommandAddress, &Command),
 ) -> io::Result<TtlMap> {
-    let (mut map, mut next) = (initial_map(group), 0);
+    let mut map = initial_map(group);
+    let mut next = 0;
     if let Some(snapshot) = snapshots.current(group) {
         map = install::load(&snapshot, readers(snapshots), exempt)?;
         next = snapshot.metadata().last.map_or(0, |last| last.index + 1);

@@ -53,9 +53,12 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<GroupSnapshot> {
         let built = || io::Error::other("internal error: a snapshot builder was used twice");
         let frozen = self.frozen.take().ok_or_else(built)?;
-        let (group, meta, snapshots) = (self.group, self.meta.clone(), self.snapshots.clone());
-        let (commit_guard, forced, rejected) =
-            (self.commit_guard.clone(), self.forced, self.rejected.clone());
+        let group = self.group;
+        let meta = self.meta.clone();
+        let snapshots = self.snapshots.clone();
+        let commit_guard = self.commit_guard.clone();
+        let forced = self.forced;
+        let rejected = self.rejected.clone();
         let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, meta) {
             Err(error) if (error.is_retryable() || error.is_corruption()) && !forced => {
                 postpone(group, &snapshots, &error)

@@ -49,7 +49,8 @@ impl Decimal {
         }
         let (mantissa, exponent) = split(text, |byte| byte.eq_ignore_ascii_case(&b'e'));
         let (integer, decimals) = split(mantissa, |byte| *byte == b'.');
-        let (decimals, exponent) = (decimals.unwrap_or_default(), exponent.map_or(Ok(0), parse_exponent)?);
+        let decimals = decimals.unwrap_or_default();
+        let exponent = exponent.map_or(Ok(0), parse_exponent)?;
         let digits = [integer, decimals].concat();
         if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
             return Err(Rejection::NotAFloat);
@@ -102,7 +103,8 @@ impl Decimal {
             Ordering::Less => false,
         };
         if up {
-            let (len, mut one) = (self.digits.len() + 1, Self { negative: false, digits: vec![1], exponent });
+            let len = self.digits.len() + 1;
+            let mut one = Self { negative: false, digits: vec![1], exponent };
             self.pad(len);
             one.pad(len);
             add(&mut self.digits, &one.digits);

@@ -111,7 +111,8 @@ fn add_to_dense(value: &[u8], hashes: &[u64]) -> Option<Vec<u8>> {
     for &hash in hashes {
         let (index, rank) = index_and_rank(hash);
         // Three bytes contain four registers.
-        let (at, shift) = (HEADER_BYTES + index / 4 * 3, index % 4 * 6);
+        let at = HEADER_BYTES + index / 4 * 3;
+        let shift = index % 4 * 6;
         let four = u32::from_le_bytes([value[at], value[at + 1], value[at + 2], 0]);
         if u32::from(rank) > (four >> shift) & 63 {
             let four = (four & !(63 << shift)) | (u32::from(rank) << shift);

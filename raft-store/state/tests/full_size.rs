@@ -45,7 +45,8 @@ fn value(rng: &mut SplitMix) -> Bytes {
 }
 
 fn command(rng: &mut SplitMix, sets: u64) -> Command {
-    let (key, condition) = (key(rng.below(KEYS)), Condition::None);
+    let key = key(rng.below(KEYS));
+    let condition = Condition::None;
     match rng.below(20) {
         what if what < sets => {
             let expiry = if rng.below(2) == 0 { Expiry::Never } else { Expiry::AfterMs(rng.below(9_000)) };
@@ -56,21 +57,24 @@ fn command(rng: &mut SplitMix, sets: u64) -> Command {
         17 => Command::Persist(Persist { key, condition }),
         18 => redis(rng, key),
         _ => {
-            let (suffix, len_max) = (value(rng), 20_000);
+            let suffix = value(rng);
+            let len_max = 20_000;
             Command::Append(Append { key, suffix, content: Content::Octets, len_max, condition })
         }
     }
 }
 
 fn redis(rng: &mut SplitMix, first: Key) -> Command {
-    let (from, to) = (first.clone(), key(rng.below(KEYS)));
+    let from = first.clone();
+    let to = key(rng.below(KEYS));
     let rename = Command::Rename(Rename { from: to.clone(), to: first.clone(), if_absent: false });
     match rng.below(400) {
         0 => Command::Flush(Flush::all_slots(Some(rng.below(2) as u16))),
         at if at < 100 => rename,
         at if at < 200 => Command::Copy(Copy { from, to, replace: true }),
         _ => {
-            let (offset, value) = (rng.below(3_000), value(rng));
+            let offset = rng.below(3_000);
+            let value = value(rng);
             let edit = Command::SetRange(SetRange { key: to, offset, value, len_max: 20_000 });
             Command::Txn(Txn::new(vec![(first, Condition::Absent)], vec![edit, rename]))
         }
@@ -91,7 +95,8 @@ fn restored(map: &TtlMap) -> TtlMap {
 /// Grows and shrinks a map, applying the same entries to copies restored from its snapshots.
 #[test]
 fn a_map_and_its_restored_copies_stay_the_same() {
-    let (mut map, mut rng) = (TtlMap::owning_all(), SplitMix(7));
+    let mut map = TtlMap::owning_all();
+    let mut rng = SplitMix(7);
     let mut copies: Vec<TtlMap> = Vec::new();
     for round in 0..600 {
         if round % 120 == 60 {
@@ -116,11 +121,15 @@ fn a_map_and_its_restored_copies_stay_the_same() {
 /// Every value reads back unchanged, regardless of how it is stored.
 #[test]
 fn reads_return_what_was_written() {
-    let (mut map, mut rng, mut written) = (TtlMap::owning_all(), SplitMix(8), BTreeMap::new());
+    let mut map = TtlMap::owning_all();
+    let mut rng = SplitMix(8);
+    let mut written = BTreeMap::new();
     for _ in 0..3 * KEYS {
-        let (key, value) = (key(rng.below(KEYS)), value(&mut rng));
+        let key = key(rng.below(KEYS));
+        let value = value(&mut rng);
         written.insert(key.clone(), value.clone());
-        let (content, expiry) = (Content::Json, Expiry::Never);
+        let content = Content::Json;
+        let expiry = Expiry::Never;
         let mut packer = BatchBuilder::new();
         packer.push(&Command::Set(Set { key, value, content, expiry, condition: Condition::None }));
         map.apply(&packer.finish(1, 1)).unwrap();

@@ -38,7 +38,8 @@ impl ActiveSegment {
     /// segment was not zero-filled, a small batch also zero-fills the next chunk, to keep the following syncs
     /// fast.
     pub(crate) fn write(&mut self, batch: &mut Vec<u8>) -> io::Result<()> {
-        let (bytes, end) = (batch.len() as u64, self.offset + batch.len() as u64);
+        let bytes = batch.len() as u64;
+        let end = self.offset + batch.len() as u64;
         let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.size).max(end);
         batch.resize((padded_end - self.offset) as usize, 0);
         self.file.write_at(self.offset, batch)?;
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn writes_are_page_padded_and_batches_contiguous() {
-        let (mut head, page) = (head(ZeroFill::Written), PAGE_BYTES as usize);
+        let mut head = head(ZeroFill::Written);
+        let page = PAGE_BYTES as usize;
         head.write(&mut vec![1; 8]).unwrap();
         assert_eq!(content(&head), [(1, 8), (0, page - 8), (9, SIZE - page)]);
         head.write(&mut vec![2; page]).unwrap();

@@ -104,7 +104,8 @@ mod tests {
         let all =
             [(1, 5, 9, 1), (1, 6, 3, half), (1, 7, 3, half), (1, 8, 3, 3 * half), (2, 1, 3, 1), (2, 2, 4, 1)];
         let index = index(all);
-        let (mut cursor, mut batches) = (Cursor::default(), Vec::new());
+        let mut cursor = Cursor::default();
+        let mut batches = Vec::new();
         for _ in 0..3 {
             let movable = next(&index, 3, cursor);
             batches.push(selected(&movable));

@@ -66,7 +66,8 @@ impl StalledQueue {
         new: VecDeque<LogOperation>,
         free_bytes: usize,
     ) -> VecDeque<LogOperation> {
-        let (mut bypassing, mut remaining) = (VecDeque::new(), free_bytes);
+        let mut bypassing = VecDeque::new();
+        let mut remaining = free_bytes;
         for operation in new {
             let bytes = operation.change.stored_bytes();
             if bytes <= remaining && self.may_bypass(&operation.change) {

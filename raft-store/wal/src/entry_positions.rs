@@ -36,7 +36,8 @@ impl EntrySlot {
 pub(crate) type Freed = Vec<(u64, u64)>;
 
 fn free(freed: &mut Freed, slot: EntrySlot) {
-    let (segment, bytes) = (u64::from(slot.segment), u64::from(slot.len));
+    let segment = u64::from(slot.segment);
+    let bytes = u64::from(slot.len);
     match freed.last_mut() {
         _ if bytes == 0 => {}
         Some((last, sum)) if *last == segment => *sum += bytes,
@@ -93,7 +94,8 @@ impl Entries {
     /// Adds an entry, or changes its position. Returns the previous position.
     pub(crate) fn insert(&mut self, id: EntryId, at: LogPosition) -> Option<LogPosition> {
         self.leaders.set(id.index, (id.term, id.node), self.last());
-        let (chunk, nth) = (id.index / CHUNK, (id.index % CHUNK) as usize);
+        let chunk = id.index / CHUNK;
+        let nth = (id.index % CHUNK) as usize;
         let slots = match self.chunks.last_entry() {
             Some(last) if *last.key() == chunk => last.into_mut(),
             _ => self.chunks.entry(chunk).or_default(),
@@ -166,7 +168,8 @@ impl TermRuns {
 
     /// Stores the leader of one entry. `last` is the highest index that has an entry.
     pub(crate) fn set(&mut self, index: u64, leader: Leader, last: Option<u64>) {
-        let (before, next) = (self.get(index), index.saturating_add(1));
+        let before = self.get(index);
+        let next = index.saturating_add(1);
         if before == Some(leader) {
             return;
         }
@@ -245,7 +248,8 @@ mod tests {
         /// another leader's.
         #[test]
         fn behaves_like_a_map(steps in prop::collection::vec(step(), 1..60)) {
-            let (mut entries, mut model) = (Entries::default(), BTreeMap::new());
+            let mut entries = Entries::default();
+            let mut model = BTreeMap::new();
             for (nth, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Insert(index, term, segment) => {

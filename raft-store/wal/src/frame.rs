@@ -153,7 +153,8 @@ pub(crate) fn batch_header(segment_id: SegmentId, bytes: &[u8], at: usize) -> Op
 /// Returns the batch at the start of `bytes`, if it belongs to `segment_id` and its checksums match.
 pub(crate) fn parse(segment_id: SegmentId, bytes: &[u8]) -> Option<LogFrame> {
     let head = batch_header(segment_id, bytes, 0)?;
-    let (records, records_end) = (BATCH_HEADER_BYTES, head.batch_bytes());
+    let records = BATCH_HEADER_BYTES;
+    let records_end = head.batch_bytes();
     if crc32fast::hash(bytes.get(records..records_end)?) != head.records {
         return None;
     }

@@ -106,7 +106,8 @@ impl SharedLog {
     /// Starts the two threads of a recovered log.
     fn run(disk: Arc<dyn Disk>, options: WalOptions, recovered: Recovered) -> io::Result<Self> {
         let (shared, writer) = LogShared::begin(disk, options, recovered, |shared, pool, next| {
-            let (waker, supply) = (shared.clone(), shared.supply.clone());
+            let waker = shared.clone();
+            let supply = shared.supply.clone();
             let wake = Box::new(move || waker.wake());
             Ok(Box::new(SegmentThread::start(supply, pool, next, options.segment_bytes, wake)?))
         })?;
@@ -229,7 +230,8 @@ impl SharedLog {
             0 => None,
             _ => Some(shared.space.acquire_many(permits).await.map_err(|_| closed())?),
         };
-        let (done, enqueued_ns) = (Callback::new(done), (shared.options.clock)());
+        let done = Callback::new(done);
+        let enqueued_ns = (shared.options.clock)();
         let is_first = {
             let mut memory = shared.memory.lock();
             memory.enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;

@@ -137,7 +137,8 @@ impl Preallocator {
     ) {
         let (segment, bytes) = requested;
         let mut state = self.state.lock();
-        let (was_full, had_failed) = (state.disk_full_reason.is_some(), state.failure.is_some());
+        let was_full = state.disk_full_reason.is_some();
+        let had_failed = state.failure.is_some();
         (state.disk_full_reason, state.failure) = (None, None);
         self.at_limit.store(matches!(result, Ok(None)), Ordering::Release);
         match result {

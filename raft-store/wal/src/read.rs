@@ -29,7 +29,9 @@ impl EntryLocation {
             Self::Cached(entry) => Ok(entry),
             Self::Stored { group, id, at, file } => {
                 let context = || {
-                    let (file, offset, index) = (segment_name(at.segment), at.offset, id.index);
+                    let file = segment_name(at.segment);
+                    let offset = at.offset;
+                    let index = id.index;
                     format!("reading entry {index} of group {group} at byte {offset} of {file}")
                 };
                 let mut record = vec![0; at.len as usize];

@@ -212,7 +212,8 @@ pub(crate) fn for_each_effect(
                 }
             }
             VOTE => {
-                let (group, len) = (input.u32()?, input.u32()?);
+                let group = input.u32()?;
+                let len = input.u32()?;
                 Effect::Vote { group, vote: Bytes::copy_from_slice(input.take(len as usize)?) }
             }
             TRUNCATE => Effect::Truncate { group: input.u32()?, from: input.u64()? },
@@ -314,7 +315,10 @@ impl<'a> FieldReader<'a> {
 
     /// Reads an entry's record after its first byte, the kind of the record.
     pub(crate) fn entry(&mut self) -> Result<EntryFields<'a>, DecodeError> {
-        let (crc, group, id, kind) = (self.u32()?, self.u32()?, self.id()?, self.u8()?);
+        let crc = self.u32()?;
+        let group = self.u32()?;
+        let id = self.id()?;
+        let kind = self.u8()?;
         let len = self.u32()? as usize;
         Ok(EntryFields { crc, group, id, kind, payload: self.take(len)? })
     }

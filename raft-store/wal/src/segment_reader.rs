@@ -35,7 +35,8 @@ pub(crate) fn read_all(
     };
     let sizes = files.iter().map(size).collect::<Result<Vec<usize>, WalError>>()?;
     let total = sizes.iter().map(|&size| size as u64).sum();
-    let (mut before, mut buffer) = (0, Vec::new());
+    let mut before = 0;
+    let mut buffer = Vec::new();
     for ((&segment, file), size) in files.iter().zip(sizes) {
         let on_progress = |read| progress(before + read as u64, total);
         let mut window =

@@ -64,7 +64,8 @@ impl Writer {
         let Recovered { index, files, segment_id, offset, next_batch, sealed, boot, .. } = recovered;
         let file = files.get(&segment_id.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
         let head = ActiveSegment::new(segment_id, file, offset, ZeroFill::Written)?;
-        let (moved, buffer) = (Cursor::default(), Vec::new());
+        let moved = Cursor::default();
+        let buffer = Vec::new();
         let writer = Self {
             options,
             disk,
@@ -400,8 +401,9 @@ impl Writer {
         if self.unsynced_since_ns.is_some() {
             frame::mark_previous_unsynced(&mut batch.bytes);
         }
-        let (bytes, offset, segment) =
-            (batch.bytes.len(), self.active.offset, self.active.segment_id.segment);
+        let bytes = batch.bytes.len();
+        let offset = self.active.offset;
+        let segment = self.active.segment_id.segment;
         let context = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
         mutant!(FlushedBeforeFsync => self.active.file.sync_data()?);
         self.active.write(&mut batch.bytes).map_err(|error| io_context(context("writing"))(error))?;

@@ -106,7 +106,8 @@ impl Authenticator {
     /// Creates an authenticator that knows no registry yet.
     pub fn new(options: AuthenticatorOptions) -> Self {
         let (by_id, ids) = Default::default();
-        let (default_basis, disabled_commands) = (Basis::Registry, options.disabled_commands.into());
+        let default_basis = Basis::Registry;
+        let disabled_commands = options.disabled_commands.into();
         let known = KnownUsers { version: 0, generation: 0, by_id, ids, default_basis, disabled_commands };
         let authenticator = Self {
             root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
@@ -210,7 +211,8 @@ impl Authenticator {
         from: IpAddr,
         now: Now,
     ) -> Result<Caller, Denied> {
-        let (known, digest) = (self.known.load(), Digest::of(password));
+        let known = self.known.load();
+        let digest = Digest::of(password);
         let name = name.unwrap_or(DEFAULT_USER.as_bytes());
         let has_password = |user: &User| user.is_enabled() && user.passwords().contains(&digest);
         let is_named = |user: &User| name == user.name().as_bytes() || name == DEFAULT_USER.as_bytes();

@@ -106,7 +106,8 @@ impl Deref for Caller {
 impl Caller {
     /// Returns a caller that stays valid whatever the registry says, for commands that the node itself issues.
     pub fn unchecked(user: User) -> Self {
-        let (user, disabled_commands) = (Arc::new(user), Arc::default());
+        let user = Arc::new(user);
+        let disabled_commands = Arc::default();
         Self(Arc::new(SignIn { user, generation: 0, basis: Basis::Root, disabled_commands }))
     }
 

@@ -136,7 +136,8 @@ impl UserRegistry {
     pub fn reconfigure(&mut self, previous: &BTreeMap<String, String>, configured: &[User], is_alone: bool) {
         self.is_seeded |= !configured.is_empty();
         for user in configured {
-            let (stored, before) = (self.get(user.name()), previous.get(user.name()));
+            let stored = self.get(user.name());
+            let before = previous.get(user.name());
             let is_default = user.name() == DEFAULT_USER;
             let opens = is_default && user.is_open() && stored.is_some_and(|stored| !stored.is_open());
             let closes = is_default && !user.is_open() && stored.is_none_or(User::is_open);

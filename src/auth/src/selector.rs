@@ -121,7 +121,8 @@ impl Selector {
                     if letters.is_empty() || !letters.chars().all(|letter| "RrWw".contains(letter)) {
                         return Err(RuleProblem::Syntax);
                     }
-                    let (reads, writes) = (letters.contains(['R', 'r']), letters.contains(['W', 'w']));
+                    let reads = letters.contains(['R', 'r']);
+                    let writes = letters.contains(['W', 'w']);
                     self.add_keys(pattern, KeyAccess { reads, writes })?;
                 }
                 _ => return Err(RuleProblem::Syntax),

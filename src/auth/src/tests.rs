@@ -64,7 +64,8 @@ proptest! {
     ) {
         let rules = selectors.iter().map(|(access, prefix, db)| format!("(%{access}~{prefix}* +@all db={db})"));
         let caller = Caller::unchecked(user("a", &rules.collect::<Vec<_>>().join(" ")));
-        let (key, condition) = (Key::new(namespace, name.as_bytes()).unwrap(), Condition::None);
+        let key = Key::new(namespace, name.as_bytes()).unwrap();
+        let condition = Condition::None;
         let (needed, command) = match kind {
             0 => ("R", Command::Get(Get::full(key.clone()))),
             1 => ("W", Command::Delete(Delete { key: key.clone(), condition })),
@@ -138,7 +139,8 @@ fn requirepass_closes_an_open_default_user_but_adds_no_second_password() {
 
 #[test]
 fn configuration_seeds_only_once() {
-    let (mut registry, seeds) = (UserRegistry::default(), [user("a", "on >x"), user("bb", "on >x")]);
+    let mut registry = UserRegistry::default();
+    let seeds = [user("a", "on >x"), user("bb", "on >x")];
     registry.seed(&seeds);
     registry.put(&User::open_default(), user("a", "on >y")).unwrap();
     registry.remove(&User::open_default(), "bb").unwrap();
@@ -211,7 +213,8 @@ fn users_are_valid_only_while_the_registry_is_confirmed() {
 
 #[test]
 fn older_registry_does_not_restore_a_deleted_user() {
-    let (authenticator, users) = (authenticator(), [user("a", "on >x")]);
+    let authenticator = authenticator();
+    let users = [user("a", "on >x")];
     authenticator.confirm(0);
     authenticator.update(5, registry(&users));
     let caller = sign_in(&authenticator, "a", "x", at(1)).unwrap();
@@ -228,7 +231,8 @@ fn older_registry_does_not_restore_a_deleted_user() {
 #[test]
 fn client_that_got_in_before_the_first_confirmation_must_leave_if_there_is_a_password() {
     let closed = || registry(&[user(DEFAULT_USER, "on >pw")]);
-    let (starting, running) = (authenticator(), authenticator());
+    let starting = authenticator();
+    let running = authenticator();
     running.confirm(0);
     for (authenticator, may_stay) in [(starting, false), (running, true)] {
         let caller = authenticator.anonymous(at(2 * STALE_MS)).unwrap();
@@ -256,7 +260,8 @@ fn required_passwords_refuse_nopass() {
 
 #[test]
 fn token_needs_matching_id_and_secret_and_expires() {
-    let (authenticator, token) = (authenticator(), new_token(1, &[7; 32]));
+    let authenticator = authenticator();
+    let token = new_token(1, &[7; 32]);
     let mut one = user("a", &format!("on >{}", token.expose()));
     one.expires_ms = Some(1_000);
     authenticator.confirm(0);
@@ -271,7 +276,8 @@ fn token_needs_matching_id_and_secret_and_expires() {
 
 #[test]
 fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
-    let (authenticator, token) = (authenticator(), new_token(1, &[7; 32]));
+    let authenticator = authenticator();
+    let token = new_token(1, &[7; 32]);
     let sign_in = || authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0));
     authenticator.confirm(0);
     assert_eq!(sign_in().unwrap().name(), DEFAULT_USER);
@@ -281,7 +287,9 @@ fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
 
 #[test]
 fn rate_limit_throttles_only_its_user() {
-    let (authenticator, mut slow, other) = (authenticator(), user("a", "on"), user("bb", "on"));
+    let authenticator = authenticator();
+    let mut slow = user("a", "on");
+    let other = user("bb", "on");
     slow.operations_per_second = Some(10);
     authenticator.update(1, registry(&[slow.clone(), other.clone()]));
     authenticator.spend(&slow, 30, || 0);

@@ -117,7 +117,9 @@ impl ApiClient {
 
     /// Returns a client with the same settings that contacts only this endpoint.
     pub fn for_endpoint(&self, endpoint: String) -> Self {
-        let (peers, token, tls) = (self.peers.clone(), self.token.clone(), self.tls.clone());
+        let peers = self.peers.clone();
+        let token = self.token.clone();
+        let tls = self.tls.clone();
         Self { client: self.inner_at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
     }
 
@@ -188,7 +190,8 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
         ClientError::Rejected(problem) => failure_of(*problem, is_write, about),
         ClientError::Invalid(detail) => Failure::usage("Bad request", detail),
         ClientError::NoResponse { is_write: true, .. } => {
-            let (title, outcome) = ("The response was lost".to_owned(), Some(Outcome::Unknown));
+            let title = "The response was lost".to_owned();
+            let outcome = Some(Outcome::Unknown);
             failure_of(
                 ProblemDetails { status: 504, title, detail, outcome, ..ProblemDetails::default() },
                 true,

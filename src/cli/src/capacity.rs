@@ -86,7 +86,8 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
 }
 
 fn plan(args: &PlanArgs) -> ClusterPlan {
-    let (nodes, replicas) = (args.nodes, args.replication_factor.min(args.nodes));
+    let nodes = args.nodes;
+    let replicas = args.replication_factor.min(args.nodes);
     let payload = args.key_bytes + args.value_bytes;
     let deadline = if args.ttl { DEADLINE_BYTES } else { 0 };
     let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
@@ -142,7 +143,12 @@ mod tests {
     use super::*;
 
     fn args(keys: u64, value_bytes: u64) -> PlanArgs {
-        let (key_bytes, ttl, replication_factor, nodes, writes, reads) = (11, false, 3, 3, 1_000, 10_000);
+        let key_bytes = 11;
+        let ttl = false;
+        let replication_factor = 3;
+        let nodes = 3;
+        let writes = 1_000;
+        let reads = 10_000;
         PlanArgs { keys, value_bytes, key_bytes, ttl, replication_factor, nodes, writes, reads }
     }
 

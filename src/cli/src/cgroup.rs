@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn version_1_limit_is_found_at_the_root_of_a_container() {
-        let (membership, file) = ("5:cpu:/x\n4:memory:/pods/a\n0::/\n", "memory/memory.limit_in_bytes");
+        let membership = "5:cpu:/x\n4:memory:/pods/a\n0::/\n";
+        let file = "memory/memory.limit_in_bytes";
         assert_eq!(limit(membership, &[(file, "2048")]), Some(2048));
         assert_eq!(limit(membership, &[(file, "9223372036854771712")]), None);
     }

@@ -19,7 +19,8 @@ pub(crate) async fn run(mut session: ApiSession, args: EventsArgs) -> Result<(),
     let mut events: Vec<Event> =
         session.client.call(CliRequest::get("/v1/cluster/events")).await?.rows("events")?;
     events.truncate(args.limit);
-    let (mut table, now_ms) = (Table::new(&["WHEN", "SEEN BY", "KIND", "EVENT"]), wall_ms());
+    let mut table = Table::new(&["WHEN", "SEEN BY", "KIND", "EVENT"]);
+    let now_ms = wall_ms();
     for Event { at_ms, node, kind, text } in events.clone() {
         table.row(vec![
             format!("{} s ago", now_ms.saturating_sub(at_ms) / 1000),

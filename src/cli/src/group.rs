@@ -128,7 +128,8 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
                 .await
         }
         GroupCommand::AddVoter { group, node } => {
-            let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
+            let path = format!("{GROUPS}/{group}/voters");
+            let body = json!({ "node": node });
             operation::run_with_progress(
                 &mut session,
                 OperationStart::post(path, body, Subject::Group(group)),

@@ -276,7 +276,8 @@ mod tests {
             outcome: Some(Outcome::NotApplied),
             ..Failure::new(Exit::NotFound, "Refused", "no node 9")
         };
-        let (first, later) = (with_changed_nodes(refused(), &[]), with_changed_nodes(refused(), &[4, 5]));
+        let first = with_changed_nodes(refused(), &[]);
+        let later = with_changed_nodes(refused(), &[4, 5]);
         assert_eq!((first.outcome, first.detail.as_str()), (Some(Outcome::NotApplied), "no node 9"));
         assert_eq!(later.outcome, None);
         assert_eq!(later.detail, "no node 9; nodes [4, 5] were changed before, see `quorate node list`");

@@ -171,7 +171,9 @@ fn configuration_page() -> String {
     let mut page = header("Configuration reference") + PRECEDENCE;
     for setting in SETTINGS {
         let default = setting.default.map(|text| format!("`{text}`")).unwrap_or_default();
-        let (name, value, mut meaning) = (setting.name, cell(setting.value), cell(setting.help));
+        let name = setting.name;
+        let value = cell(setting.value);
+        let mut meaning = cell(setting.help);
         if let Some(alias) = setting.redis_name() {
             meaning += &format!(" (alias: `{alias}`)");
         }

@@ -54,7 +54,9 @@ pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), F
 }
 
 fn path(session: &ApiSession, args: &ScanArgs, cursor: Option<&str>) -> String {
-    let (ns, prefix, consistency) = (encode(&args.ns), encode(&args.prefix), session.consistency_query());
+    let ns = encode(&args.ns);
+    let prefix = encode(&args.prefix);
+    let consistency = session.consistency_query();
     let cursor = cursor.map(|cursor| format!("&cursor={}", encode(cursor))).unwrap_or_default();
     format!("/v1/kv/{ns}?values=false&limit={SCAN_LIMIT_MAX}&prefix={prefix}&{consistency}{cursor}")
 }

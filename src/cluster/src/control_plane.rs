@@ -244,7 +244,8 @@ impl ControlPlane {
             }
             AdminRequest::Snapshot { group, timeout_ms } => {
                 let replica = self.storage.replica(group)?;
-                let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
+                let started = Instant::now();
+                let map_bytes = replica.map().read().bytes();
                 let taken = replica.snapshots().take(deadline_in(timeout_ms)).await;
                 let last = taken.map_err(|error| change_error(group, error))?;
                 self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);

@@ -96,7 +96,8 @@ impl Rebalancer {
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
+        let mut pause = REBALANCE_INTERVAL;
+        let mut balanced = None;
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
             let is_meta_leader = self.storage.leads(META_GROUP);
@@ -121,7 +122,8 @@ impl Rebalancer {
     }
 
     fn update_uptimes(&self, metadata: &ClusterMetadata) {
-        let (mut uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let mut uptimes = self.uptimes.lock();
+        let now_ms = boot_ms();
         uptimes.retain(|node, _| metadata.nodes.contains_key(node));
         for &node in metadata.nodes.keys() {
             let is_up = self.storage.is_alive(node);
@@ -196,7 +198,8 @@ impl Rebalancer {
         if !metadata.adds_groups || !self.settling(metadata).is_empty() {
             return None;
         }
-        let (now_ms, replace_after_ms) = (boot_ms(), self.storage.config().replace_after);
+        let now_ms = boot_ms();
+        let replace_after_ms = self.storage.config().replace_after;
         let has_new_node = self.uptimes.lock().values().any(|uptime| uptime.is_new(now_ms, replace_after_ms));
         placement.grown_groups(has_new_node)
     }
@@ -268,7 +271,8 @@ impl Rebalancer {
         metadata: &ClusterMetadata,
         has_free_space: impl Fn(NodeId) -> bool,
     ) -> BTreeMap<NodeId, PlacedNode> {
-        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let uptimes = self.uptimes.lock();
+        let now_ms = boot_ms();
         // A leader with impaired links steps down, so moving a leadership to its node would make it flap.
         let connectivity = self.storage.transport.connectivity();
         let is_impaired = |node: NodeId| {
@@ -336,7 +340,8 @@ impl Rebalancer {
     /// Transfers leadership if the transferee has nearly caught up, since a lagging one would stall the
     /// group. Returns whether it did.
     async fn move_leader(&self, next: &Move) -> Result<bool> {
-        let (group, to) = (next.group, next.node);
+        let group = next.group;
+        let to = next.node;
         let view = self.admin.view_from_leader(group).await?;
         let is_close = view.replicas.iter().any(|replica| replica.node == to && replica.caught_up);
         if is_close {
@@ -386,7 +391,8 @@ impl Rebalancer {
 
     /// Returns the nodes that came up too recently to receive replicas.
     fn settling(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
-        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let uptimes = self.uptimes.lock();
+        let now_ms = boot_ms();
         let is_new = |node: &NodeId| {
             uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
         };
@@ -574,7 +580,8 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
 /// Returns the groups that should receive slots, if the distribution is very uneven or is already being
 /// evened out.
 fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
-    let (table, groups) = (metadata.table(), metadata.groups_with_slots());
+    let table = metadata.table();
+    let groups = metadata.groups_with_slots();
     let has_started = metadata.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
     if !has_started && !table.is_uneven(&groups) {
         return Vec::new();

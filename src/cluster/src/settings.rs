@@ -103,8 +103,8 @@ impl Settings {
                 settings.insert(after.map_or(settings.len(), |at| at + 1), view);
             }
         }
-        let (eviction, events) =
-            (metadata.eviction_of(DEFAULT_NAMESPACE), metadata.key_events_of(DEFAULT_NAMESPACE));
+        let eviction = metadata.eviction_of(DEFAULT_NAMESPACE);
+        let events = metadata.key_events_of(DEFAULT_NAMESPACE);
         for (name, value, is_default) in [
             (EVICTION_POLICY, eviction.redis_name().to_owned(), eviction == EvictionPolicy::INITIAL),
             (KEYSPACE_EVENTS, events.to_string(), events == KeyspaceEventFlags::default()),

@@ -55,12 +55,15 @@ impl ClusterNode {
     pub async fn start_simulated(config: Config, http: SocketAddr, parts: Parts) -> anyhow::Result<Self> {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let Parts { net, log, snapshots, free_bytes } = parts;
-        let (node, listen, net) = (config.id, config.peer, Net::Simulated(net));
+        let node = config.id;
+        let listen = config.peer;
+        let net = Net::Simulated(net);
         let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(config.heartbeat);
         let transport =
             Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
         let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
-        let (security, loads) = (Security::default(), SnapshotPreloads::begin(&snapshots));
+        let security = Security::default();
+        let loads = SnapshotPreloads::begin(&snapshots);
         let client_memory = Arc::default();
         let opened = Opened {
             identity,

@@ -74,8 +74,9 @@ impl ClusterNode {
             "this node belongs to a cluster with others, but --peer is none; set --peer (QUORATE_PEER)"
         );
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
-        let (node, listen, heartbeat_interval) =
-            (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
+        let node = config.id;
+        let listen = config.peer;
+        let heartbeat_interval = peer_heartbeat_interval(config.heartbeat);
         let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;
@@ -172,7 +173,8 @@ impl ControlPlane {
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
         self.spawn("peer discovery", self.addresses.clone().run());
-        let (groups, transport) = (storage.clone(), storage.transport.clone());
+        let groups = storage.clone();
+        let transport = storage.transport.clone();
         self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
         self.spawn("availability", self.availability.clone().run());
         self.spawn("peer disk monitor", self.monitor.clone().watch_peer_disks());
@@ -248,7 +250,8 @@ async fn open_stores(
 ) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
     let options = log_options(config, boot_id());
     let limits = snapshot_limits(config);
-    let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
+    let data_dir = config.data_dir.clone();
+    let snapshot_dir = config.data_dir.join("snapshots");
     let (found_tx, found) = oneshot::channel();
     let log = blocking::run(move || {
         progress.at(StartPhase::Log(0, 0));

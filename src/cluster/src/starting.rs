@@ -151,7 +151,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_only_at_the_beginning_of_a_slow_start() {
-        let (limit, began) = (Duration::from_secs(1), Instant::now());
+        let limit = Duration::from_secs(1);
+        let began = Instant::now();
         let starting = Starting::new().holding_requests(limit);
         starting.hold_request().await;
         let waited = began.elapsed();

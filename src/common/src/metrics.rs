@@ -44,7 +44,8 @@ impl RequestHistogram {
     /// Records `requests` requests that each took `elapsed`.
     #[inline]
     pub fn observe(&self, requests: u64, elapsed: Duration) {
-        let (own, elapsed_us) = (self.0.local(), elapsed.as_micros() as u64);
+        let own = self.0.local();
+        let elapsed_us = elapsed.as_micros() as u64;
         let bucket = REQUEST_BUCKETS_US.iter().take_while(|bound| elapsed_us > **bound).count();
         own.counts[bucket].fetch_add(requests, Relaxed);
         own.total_us.fetch_add(requests * elapsed_us, Relaxed);
@@ -56,7 +57,8 @@ impl RequestHistogram {
     }
 
     fn merged(&self) -> proto::Histogram {
-        let (mut merged, counts) = (proto::Histogram::default(), self.bucket_counts());
+        let mut merged = proto::Histogram::default();
+        let counts = self.bucket_counts();
         let mut buckets = vec![proto::Bucket::default(); REQUEST_BUCKETS_US.len()];
         for (at, bucket) in buckets.iter_mut().enumerate() {
             bucket.set_upper_bound(REQUEST_BUCKETS_US[at] as f64 / 1e6);

@@ -79,8 +79,9 @@ impl TaskMonitor {
 /// their sockets, so all threads would otherwise contend for that mutex on every request.
 pub fn poll_only_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let wakeup = Arc::new(Wakeup { is_due: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
-    let (waker, mut task, mut future) =
-        (Waker::from(wakeup.clone()), Waker::noop().clone(), Box::pin(future));
+    let waker = Waker::from(wakeup.clone());
+    let mut task = Waker::noop().clone();
+    let mut future = Box::pin(future);
     poll_fn(move |cx| {
         if !task.will_wake(cx.waker()) {
             task = cx.waker().clone();

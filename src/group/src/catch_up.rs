@@ -64,7 +64,8 @@ impl CatchUps {
         let mut replicas = self.replicas.lock();
         let mut before = std::mem::take(&mut *replicas);
         for replica in view.replicas.iter().filter(|replica| replica.node != view.seen_by) {
-            let (node, stream) = (replica.node, self.outgoing.stream_to(replica.node));
+            let node = replica.node;
+            let stream = self.outgoing.stream_to(replica.node);
             let lacks_purged_entries =
                 replica.matched.map_or(0, |index| index + 1) < log.first_index.unwrap_or(0);
             if stream.is_none() && (replica.caught_up || !replica.healthy || lacks_purged_entries) {
@@ -185,8 +186,12 @@ mod tests {
     /// Models the repair of 3 GiB, with rates in MiB/s. Returns the most bytes of log, and the lowest rate of writes.
     fn repair(link: u64, offered: u64, headroom_bytes: u64) -> (u64, u64) {
         let mut stream = StreamProgress { last_index: 0, sent_chunks: 0, chunks: 3 << 11, bytes: 3 << 30 };
-        let (mut catch_up, mut at) = (CatchUp::default(), Instant::now());
-        let (mut last, mut matched, mut writes, mut writes_min) = (0, 0, offered * MIB, u64::MAX);
+        let mut catch_up = CatchUp::default();
+        let mut at = Instant::now();
+        let mut last = 0;
+        let mut matched = 0;
+        let mut writes = offered * MIB;
+        let mut writes_min = u64::MAX;
         for _ in 0..100_000 {
             at += PACE_INTERVAL;
             last += writes / 2 / ENTRY_BYTES;

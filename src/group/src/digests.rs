@@ -46,7 +46,8 @@ impl Checks {
             };
             checks.remove(finished);
         }
-        let (frozen, digests) = (map.freeze(), Arc::new(OnceLock::new()));
+        let frozen = map.freeze();
+        let digests = Arc::new(OnceLock::new());
         checks.push_back(Check { id, index, digests: digests.clone() });
         blocking::spawn(move || {
             digests.get_or_init(|| frozen.digests());

@@ -243,7 +243,8 @@ mod tests {
     #[test]
     fn drift_is_corrected_however_often_messages_arrive() {
         for interval_ms in [1, 50, 200] {
-            let (clock, start_ms) = (GroupClock::new(), boot_ms());
+            let clock = GroupClock::new();
+            let start_ms = boot_ms();
             let mut last = ClockReading { time_ms: HOUR, received_at_ms: start_ms };
             for elapsed_ms in (0..100_000).step_by(interval_ms) {
                 // The leader's clock is 4 % slower.

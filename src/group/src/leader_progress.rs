@@ -143,7 +143,8 @@ fn term_without_lease(group: &Group) -> Option<u64> {
 
 /// Returns another voter whose links are fast enough to keep a lease valid.
 fn voter_that_could_commit(group: &Group, connectivity: &Connectivity) -> Option<NodeId> {
-    let (voters, lease_ms) = (group.status().voters(), group.leadership.lease().as_millis());
+    let voters = group.status().voters();
+    let lease_ms = group.leadership.lease().as_millis();
     let others = voters.iter().copied().filter(|&voter| voter != group.node);
     let (round_trip_ms, voter) =
         others.filter_map(|voter| Some((connectivity.quorum_round_trip_ms(voter, &voters)?, voter))).min()?;

@@ -96,7 +96,9 @@ impl VoteHoldOff {
             return;
         }
         raft.runtime_config().elect(false);
-        let (raft, progress, recovery) = (raft.clone(), progress.clone(), recovery.clone());
+        let raft = raft.clone();
+        let progress = progress.clone();
+        let recovery = recovery.clone();
         task::spawn(async move {
             if let Some(until) = self.until {
                 tokio::time::sleep_until(until).await;
@@ -327,7 +329,8 @@ mod tests {
 
     #[test]
     fn vote_hold_off_lasts_one_lease_after_restart() {
-        let (now, hour) = (Instant::now(), Duration::from_secs(3600));
+        let now = Instant::now();
+        let hour = Duration::from_secs(3600);
         assert!(VoteHoldOff::after_restart(now, hour).is_active());
         assert!(!VoteHoldOff::after_restart(now, Duration::ZERO).is_active());
         assert_eq!(VoteHoldOff::after_restart(now, hour).until(), Some(now + hour), "opening may take long");
@@ -364,7 +367,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_lease_is_promised_while_a_vote_is_pending() {
         let promises = Arc::new(LeasePromises::new(LEASE, None));
-        let (first, second) = (promises.permit_vote(), promises.permit_vote());
+        let first = promises.permit_vote();
+        let second = promises.permit_vote();
         assert!(first.is_some() && !promises.promise());
         drop(first);
         assert!(!promises.promise(), "another vote is still pending");

@@ -96,11 +96,14 @@ impl Members {
     /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as caught up.
     async fn await_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         let mut responded_at = Instant::now();
-        let (mut round_began, mut round_end) = (responded_at, self.status.metrics().last_log_index);
-        let (mut received, mut stalls_at) = ((None, None), responded_at + LEARNER_STALLED_MAX);
+        let mut round_began = responded_at;
+        let mut round_end = self.status.metrics().last_log_index;
+        let mut received = (None, None);
+        let mut stalls_at = responded_at + LEARNER_STALLED_MAX;
         loop {
             self.ensure_leader()?;
-            let (metrics, now) = (self.status.metrics(), Instant::now());
+            let metrics = self.status.metrics();
+            let now = Instant::now();
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?).map(|id| id.index);
             if self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN) {
                 responded_at = now;
@@ -341,7 +344,8 @@ impl Members {
         let metrics = self.status.metrics();
         let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let matched = |node: &NodeId| metrics.replication.as_ref().and_then(|all| *all.get(node)?);
-        let (connectivity, voters) = (self.leadership.transport.connectivity(), self.status.voters());
+        let connectivity = self.leadership.transport.connectivity();
+        let voters = self.status.voters();
         let candidates = healthy.into_iter().filter(|node| *node != self.node && nodes.contains(node));
         candidates.max_by_key(|node| (!connectivity.is_impaired(*node, &voters), matched(node)))
     }
@@ -380,7 +384,8 @@ impl Members {
         let _paused = self.batcher.async_writes.pause().await;
         let node = self.node;
         let seen = move |state: &RaftState<TypeConfig>| {
-            let (now, before) = (state.membership_state.effective(), state.membership_state.committed());
+            let now = state.membership_state.effective();
+            let before = state.membership_state.committed();
             let is_member =
                 now.nodes().any(|(&named, _)| named == node) || before.voter_ids().any(|voter| voter == node);
             is_member.then(|| *now.log_id())

@@ -73,8 +73,8 @@ impl MigrationSource {
     pub fn released_by(&self, id: TxnId) -> Option<ReleasedSlots> {
         let map = self.replica.map().read();
         let slots = map.txns().released_slots(id)?;
-        let (removed, invalidated) =
-            (map.migration_source().tombstone_versions(&slots), map.invalidations().in_slots(&slots));
+        let removed = map.migration_source().tombstone_versions(&slots);
+        let invalidated = map.invalidations().in_slots(&slots);
         Some(ReleasedSlots { slots, epoch: map.owned().0, version: map.version(), removed, invalidated })
     }
 }

@@ -91,10 +91,13 @@ impl Group {
         let keys_to_remove = deps.manual_repairs.keys_to_remove(id, &deps.snapshots);
         let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
         restored.with_context(|| format!("restoring group {id}"))?;
-        let (map, progress) = (machine.map(), Progress(machine.applied()));
-        let (commit_guard, rejected_snapshots) = (machine.commit_guard(), machine.rejected_snapshots());
+        let map = machine.map();
+        let progress = Progress(machine.applied());
+        let commit_guard = machine.commit_guard();
+        let rejected_snapshots = machine.rejected_snapshots();
         let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
-        let (demand, own_campaigns) = (Arc::new(LeaseDemand::new()), Arc::new(OwnCampaigns::default()));
+        let demand = Arc::new(LeaseDemand::new());
+        let own_campaigns = Arc::new(OwnCampaigns::default());
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
         let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
         let quorum_loss = Arc::new(QuorumLoss::default());

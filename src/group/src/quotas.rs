@@ -47,7 +47,8 @@ impl Quotas {
     /// On the leader, evicts a batch of idle keys. On a follower, returns the local reads that must be
     /// reported to the leader.
     pub async fn evict_idle(&self) -> ReadReport {
-        let (evictor, leads) = (&self.leadership.applied.evictor, self.leadership.leads());
+        let evictor = &self.leadership.applied.evictor;
+        let leads = self.leadership.leads();
         let evict = evictor.evict_idle(&self.leadership.map.read(), self.leadership.now_ms(), leads);
         if let Some(evict) = evict {
             // If that fails, the keys are found again.

@@ -294,7 +294,8 @@ impl Status {
             let acked_ms_ago = self.acked_ago(metrics, node).map(|ago| ago.as_millis() as u64);
             let caught_up =
                 node == self.node || healthy && matched >= Some(self.catch_ups.caught_up_index(last));
-            let (lag, transfer) = (last - matched.unwrap_or(0).min(last), self.catch_ups.transfer_to(node));
+            let lag = last - matched.unwrap_or(0).min(last);
+            let transfer = self.catch_ups.transfer_to(node);
             ReplicaView { node, matched, lag, healthy, acked_ms_ago, caught_up, transfer }
         };
         replication.iter().map(view).collect()

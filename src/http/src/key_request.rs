@@ -64,10 +64,8 @@ impl KeyRequest {
             return Err(Denied::Forbidden("this user may not write this key".into()).into());
         }
         let fence = parse_fence(&parts.headers, &caller, target.key.namespace())?;
-        let (fill, idempotency_key) = (
-            fill_lease::parse_fill_token(&parts.headers)?,
-            idempotency::parse_idempotency_key(&parts.headers, &caller)?,
-        );
+        let fill = fill_lease::parse_fill_token(&parts.headers)?;
+        let idempotency_key = idempotency::parse_idempotency_key(&parts.headers, &caller)?;
         Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
     }
 
@@ -133,7 +131,8 @@ impl KeyRequest {
 
     /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.
     async fn renew_lease(self, app: &AppState, token: FillToken, ttl_ms: u64) -> ApiResult {
-        let (key, ttl) = (&self.target.key, Duration::from_millis(ttl_ms));
+        let key = &self.target.key;
+        let ttl = Duration::from_millis(ttl_ms);
         if ttl > REQUEST_TIMEOUT_MAX {
             let limit = REQUEST_TIMEOUT_MAX.as_millis();
             let detail =

@@ -87,7 +87,8 @@ impl ServedRoutes {
     fn current(&self) -> &InstrumentedRouter {
         let Some(node) = self.starting.node() else { return &self.during_startup };
         self.started.get_or_init(|| {
-            let (node, metrics) = (node.clone(), self.metrics.clone());
+            let node = node.clone();
+            let metrics = self.metrics.clone();
             let router = router(AppState { node: node.clone(), metrics: metrics.clone() });
             let allowed_hosts = AllowedHosts::from_config(&node.config());
             InstrumentedRouter { router, metrics, node: Some(node), allowed_hosts }

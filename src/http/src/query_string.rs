@@ -22,7 +22,8 @@ impl Query {
         let mut query = Self::default();
         for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, value) = (decode(name)?, decode(value)?);
+            let name = decode(name)?;
+            let value = decode(value)?;
             if query.0.len() == QUERY_PARAMETERS_MAX {
                 return Err(bad_request(format!(
                     "too many query parameters: the limit is {QUERY_PARAMETERS_MAX}"

@@ -164,7 +164,8 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 }
 
 fn compact(json: &str) -> String {
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     let keep = |c: &char| {
         let kept = in_string || !matches!(c, ' ' | '\t' | '\n' | '\r');
         match (escaped, c) {

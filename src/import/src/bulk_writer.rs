@@ -69,7 +69,8 @@ struct BufferedKeys {
 
 impl BufferedKeys {
     fn push(&mut self, copied: &CopiedKey) -> usize {
-        let (slot, start) = (copied.key.slot(), self.encoded.len());
+        let slot = copied.key.slot();
+        let start = self.encoded.len();
         self.needs_sorting |= self.ranges.last().is_some_and(|(before, _)| *before > slot);
         put_copied(&mut self.encoded, copied);
         self.ranges.push((slot, start as u32..self.encoded.len() as u32));
@@ -79,9 +80,11 @@ impl BufferedKeys {
     /// Returns the bodies of requests with all keys in order of slot, each with its number of keys.
     fn bodies(&mut self, keys_max: usize) -> impl Iterator<Item = (Bytes, u64)> {
         self.ranges.sort_unstable_by_key(|(slot, range)| (*slot, range.start));
-        let (encoded, mut left) = (&self.encoded, &self.ranges[..]);
+        let encoded = &self.encoded;
+        let mut left = &self.ranges[..];
         std::iter::from_fn(move || {
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             while count < left.len().min(keys_max) && bytes < BATCH_BYTES {
                 (count, bytes) = (count + 1, bytes + left[count].1.len());
             }
@@ -332,7 +335,8 @@ pub(crate) async fn call_with_retries(
     client: &Client,
     request: &ApiRequest,
 ) -> (Result<ApiResponse, ClientError>, bool) {
-    let (until, mut is_uncertain) = (Instant::now() + RETRY_TIMEOUT, false);
+    let until = Instant::now() + RETRY_TIMEOUT;
+    let mut is_uncertain = false;
     loop {
         let error = match client.call(request).await {
             Ok(response) => return (Ok(response), is_uncertain),

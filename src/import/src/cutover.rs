@@ -92,7 +92,8 @@ impl RunningImport<'_, '_> {
                 break;
             }
         }
-        let (min_replicas, max_lag) = (self.setting(MIN_REPLICAS).await?, self.setting(MAX_LAG).await?);
+        let min_replicas = self.setting(MIN_REPLICAS).await?;
+        let max_lag = self.setting(MAX_LAG).await?;
         // An earlier cut-over may have left the Redis read-only.
         let writable = if min_replicas == REPLICAS_NEVER { "0" } else { &min_replicas };
         let mut undo = format!("CONFIG SET {MIN_REPLICAS} {writable}");
@@ -102,7 +103,8 @@ impl RunningImport<'_, '_> {
         // Print the undo command first: this process may be killed while the source is read-only.
         notice(&format!("Stopping writes on {}. To undo that, send it: {undo}", self.address));
         let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
-        let (started, mut signals) = (Instant::now(), Signals::new()?);
+        let started = Instant::now();
+        let mut signals = Signals::new()?;
         let result = tokio::select! {
             result = self.stop_writes_and_verify(feed, &max_lag, &mut report) => result,
             () = signals.next() => Err(Failure::error( "The cut-over was interrupted", "")),
@@ -348,7 +350,8 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
     } else if entry_json(source).map(comparable).ok() != Some(comparable(target)) {
         return Some("the values differ");
     }
-    let (source_ttl, target_ttl) = (source_ttl.unwrap_or(u64::MAX), target_ttl.unwrap_or(u64::MAX));
+    let source_ttl = source_ttl.unwrap_or(u64::MAX);
+    let target_ttl = target_ttl.unwrap_or(u64::MAX);
     let is_shortened = limits_ttl && target_ttl < source_ttl;
     (source_ttl.abs_diff(target_ttl) > tolerance_ms && !is_shortened).then_some("the TTLs differ")
 }

@@ -200,10 +200,12 @@ impl ImportLedger {
     }
 
     async fn compact(&mut self) -> Result<(), Failure> {
-        let (old, new) = (self.head.generation, self.head.generation + 1);
+        let old = self.head.generation;
+        let new = self.head.generation + 1;
         // An interrupted ledger compaction may have left chunks of the new generation.
         self.delete_generation(new).await?;
-        let (mut chunks, mut logged_ids) = (0, 0);
+        let mut chunks = 0;
+        let mut logged_ids = 0;
         for (namespace, ids) in &self.keys {
             let ids: Vec<KeyId> = ids.iter().copied().collect();
             for chunk in encode(ADD, namespace, &ids, self.chunk_bytes_max) {

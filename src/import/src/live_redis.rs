@@ -217,7 +217,8 @@ impl RunningImport<'_, '_> {
     async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
         let args = self.importer.args;
         let progress = self.importer.start_comparison(namespace).await;
-        let (mut scan, mut deleted) = (self.importer.target.scan(namespace), 0);
+        let mut scan = self.importer.target.scan(namespace);
+        let mut deleted = 0;
         while let Some(keys) = scan.next_page().await? {
             progress.counter.add(keys.len() as u64);
             for key in keys {
@@ -258,7 +259,8 @@ impl RunningImport<'_, '_> {
     /// Imports every write that the Redis has executed so far. Returns the number of changed keys.
     pub(crate) async fn catch_up(&mut self, feed: &ReplicationStream) -> Result<usize, Failure> {
         let _progress = self.importer.sender.start_progress("catching up");
-        let (last, mut count) = (self.source.offset().await?, 0);
+        let last = self.source.offset().await?;
+        let mut count = 0;
         loop {
             let changed = feed.take()?;
             let offset = feed.position(&changed);
@@ -353,7 +355,9 @@ impl RunningImport<'_, '_> {
         let replaces = self.importer.args.replace;
         for keys in keys.chunks(IMPORT_FETCH_KEYS) {
             let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
-            let (mut new_keys, mut new_values, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+            let mut new_keys = Vec::new();
+            let mut new_values = Vec::new();
+            let mut deleted = Vec::new();
             for (key, value) in keys.iter().zip(values) {
                 let id = key_id(key);
                 match (value, self.ledger.contains(namespace, id)) {

@@ -127,7 +127,8 @@ impl ReplicationStream {
         let shared = Arc::new(Shared::default());
         let database = if dump.is_none() { from.map_or(0, |position| position.database) } else { 0 };
         *shared.changed.lock() = PendingChanges { offset, database, ..PendingChanges::default() };
-        let (lookups, unknown) = (RedisSession::new(address), Vec::new());
+        let lookups = RedisSession::new(address);
+        let unknown = Vec::new();
         let reader = FeedReader { redis, lookups, unknown, shared: shared.clone(), database, offset };
         tokio::spawn(reader.run());
         Ok(Self { shared, replication_id, dump })
@@ -252,7 +253,8 @@ impl FeedReader {
     async fn read(&mut self) -> Result<Infallible, StreamEnd> {
         let mut parser = Parser::new(Limits::for_values(VALUE_BYTES_MAX));
         // After a diskless sync the Redis sends nothing until the first acknowledgement.
-        let (mut acknowledge_at, mut consumed) = (Instant::now(), self.offset);
+        let mut acknowledge_at = Instant::now();
+        let mut consumed = self.offset;
         loop {
             let before = self.redis.buffer.len();
             let next = parser.next(&mut self.redis.buffer);

@@ -23,8 +23,9 @@ pub(crate) async fn for_each_item(
     bytes_read: &Counter,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
-    let (mut file, mut reader, mut at_eof) =
-        (bytes_read.reader(File::open(path)?), RdbReader::default(), false);
+    let mut file = bytes_read.reader(File::open(path)?);
+    let mut reader = RdbReader::default();
+    let mut at_eof = false;
     let damaged =
         |reason: String| Failure::error("The dump cannot be read", format!("{}: {reason}", path.display()));
     loop {
@@ -67,7 +68,8 @@ pub(crate) fn entry(
     deadline: Option<u64>,
 ) -> Result<CopiedKey, String> {
     let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| describe_overlong(key))?;
-    let (len, now_ms) = (value.len() as u64, wall_ms());
+    let len = value.len() as u64;
+    let now_ms = wall_ms();
     let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };
     Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
 }
@@ -159,7 +161,8 @@ mod tests {
     async fn dumps_match_expected_content() {
         let mut forms = BTreeSet::new();
         for file in std::fs::read_dir(DIR).unwrap().map(|file| file.unwrap().path()) {
-            let (content, name) = (file.with_extension("json"), file.file_stem().unwrap().to_owned());
+            let content = file.with_extension("json");
+            let name = file.file_stem().unwrap().to_owned();
             if file.extension().is_none_or(|ending| ending != "rdb") || !content.exists() {
                 continue;
             }
@@ -185,7 +188,8 @@ mod tests {
     #[tokio::test]
     async fn deadlines_of_keys_and_fields_are_read() {
         let dir = Path::new(DIR);
-        let (mut deadlines, mut fields) = (0, 0);
+        let mut deadlines = 0;
+        let mut fields = 0;
         for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
             for_each_item(&dir.join(name), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {

@@ -134,8 +134,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_old_unauthenticated_connections_are_displaced() {
-        let (second, is_closed) =
-            (Duration::from_secs(1), |signal: Displaced| signal.wait(pending()).now_or_never());
+        let second = Duration::from_secs(1);
+        let is_closed = |signal: Displaced| signal.wait(pending()).now_or_never();
         let admission = Admission::new(2, second);
         let (known, known_signal) = admission.admit().unwrap();
         let (idle, idle_signal) = admission.admit().unwrap();

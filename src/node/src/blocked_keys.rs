@@ -57,7 +57,8 @@ struct RemoteWait {
 impl Drop for RemoteWait {
     fn drop(&mut self) {
         let (Some(request), Ok(runtime)) = (self.cancellation.take(), Handle::try_current()) else { return };
-        let (transport, leader) = (self.transport.clone(), self.leader);
+        let transport = self.transport.clone();
+        let leader = self.leader;
         // If the cancellation is lost, the wait ends after `REMOTE_BLOCK_MAX`.
         runtime.spawn(async move { send(&transport, leader, &request, ADMIN_RPC_TIMEOUT).await });
     }

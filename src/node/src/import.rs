@@ -41,7 +41,8 @@ impl Requests {
         replaces: bool,
         deadline: Instant,
     ) -> Result<ImportCounts> {
-        let (mut left, mut counts) = (keys, ImportCounts::default());
+        let mut left = keys;
+        let mut counts = ImportCounts::default();
         while !left.is_empty() {
             let chunks = self.import_chunks(std::mem::take(&mut left))?;
             let writes = chunks.into_iter().map(async |(group, keys)| {
@@ -117,7 +118,8 @@ impl Requests {
         // For each group, the index and size of the chunk being filled.
         let mut open: BTreeMap<GroupId, (usize, usize)> = BTreeMap::new();
         for copied in keys {
-            let (group, bytes) = (self.router.group_of(copied.key.slot())?, copied.bytes());
+            let group = self.router.group_of(copied.key.slot())?;
+            let bytes = copied.bytes();
             let chunk = match open.get_mut(&group) {
                 Some((chunk, size)) if *size + bytes <= IMPORT_CHUNK_BYTES => {
                     *size += bytes;

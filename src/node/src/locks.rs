@@ -257,8 +257,10 @@ impl Locks<'_> {
     /// Waits until a lock may be free, but no longer than `until`.
     pub(crate) async fn await_lock(&self, watcher: &mut Option<Watcher>, key: &Key, until: Instant) {
         let Some(watcher) = watcher else {
-            let (progress_every, namespace) = (WATCH_PROGRESS_DEFAULT, Some(key.namespace()));
-            let (key, prefix) = (Some(key.clone()), Vec::new());
+            let progress_every = WATCH_PROGRESS_DEFAULT;
+            let namespace = Some(key.namespace());
+            let key = Some(key.clone());
+            let prefix = Vec::new();
             let watch = WatchSpec { namespace, prefix, key, values: false, progress_every };
             // Return without waiting: the lock may have been released before the watch began, so the caller
             // must read it again.

@@ -84,7 +84,8 @@ impl<'a> Shares<'a> {
         let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
         let own = |(&id, settings): (&NamespaceId, &NamespaceSettings)| {
             let limit = |max: Option<u64>| max.map_or(u64::MAX, |max| share(max, slots, SLOTS.into()));
-            let (bytes_max, keys_max) = (limit(settings.memory_max_bytes), limit(settings.keys_max));
+            let bytes_max = limit(settings.memory_max_bytes);
+            let keys_max = limit(settings.keys_max);
             (
                 id,
                 GroupNamespaceQuota {

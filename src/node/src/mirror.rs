@@ -142,7 +142,8 @@ impl EntryAndStamp<'_> {
     }
 
     fn state(&self, cluster: &Bytes, deleted: Option<KnownDeletion>, only_gone: bool) -> MirroredState {
-        let (here, deletion) = (self.rank(cluster), self.deletion(cluster, deleted));
+        let here = self.rank(cluster);
+        let deletion = self.deletion(cluster, deleted);
         let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
         let gone = match &self.entry.entry {
             Some(_) => deleted.map_or(0, |deleted| deleted.version),
@@ -266,11 +267,13 @@ impl Mirror<'_> {
     ) -> Result<MergeCounts> {
         let namespaces = self.namespace_ids(namespace).await?;
         self.ensure_namespace(CURSORS).await?;
-        let (cluster, mut counts) = (self.own_cluster()?, MergeCounts::default());
+        let cluster = self.own_cluster()?;
+        let mut counts = MergeCounts::default();
         for _ in 0..MIRROR_TRIES_MAX {
             let names = states.iter().map(|(key, _)| key);
             let found = self.read_with_stamps(names, namespaces, ValuePart::Metadata, deadline).await?;
-            let (mut tried, mut commands) = (Vec::new(), Vec::new());
+            let mut tried = Vec::new();
+            let mut commands = Vec::new();
             for (pair, (key, state)) in found.chunks(2).zip(states) {
                 let [Ok(entry), Ok(stamp)] = pair else {
                     return Err(pair.iter().find_map(|found| found.clone().err()).unwrap_or_else(no_result));
@@ -364,7 +367,8 @@ enum MergeStep {
 }
 
 fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, (cluster, from): (&Bytes, &Bytes)) -> MergeStep {
-    let (here, is_here) = (found.rank(cluster), found.entry.entry.is_some());
+    let here = found.rank(cluster);
+    let is_here = found.entry.entry.is_some();
     let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
     // If the local entry came from the source and is now gone there, the deletion is newer.
     let after = |gone: u64| {
@@ -414,7 +418,9 @@ fn command(
     };
     let change = state.map(|_| match entry {
         Some((entry, now_ms)) => {
-            let (key, value, mut content) = (key.clone(), entry.value.clone(), entry.content.clone());
+            let key = key.clone();
+            let value = entry.value.clone();
+            let mut content = entry.content.clone();
             content.shift_field_deadlines(now_ms.cast_signed().saturating_neg());
             let expiry = left_ms.flatten().map_or(Expiry::Never, Expiry::AfterMs);
             Command::Set(Set { key, value, content, expiry, condition })
@@ -422,7 +428,8 @@ fn command(
         None => Command::Delete(Delete { key: key.clone(), condition }),
     });
     let watched = vec![(key, found.entry.unchanged()), (stamp_key.clone(), found.stamp.unchanged())];
-    let (value, content) = (stamp.to_bytes(), Content::Octets);
+    let value = stamp.to_bytes();
+    let content = Content::Octets;
     let stamp = Command::Set(Set { key: stamp_key, value, content, expiry, condition });
     Ok(Command::Txn(Txn::new(watched, change.into_iter().chain([stamp]).collect())))
 }
@@ -491,7 +498,9 @@ fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, Decode
         return Err(DecodeError::Invalid("form"));
     }
     while input.remaining() > 0 {
-        let (key, is_absent, gone) = (input.bytes()?, input.bool()?, input.varint()?);
+        let key = input.bytes()?;
+        let is_absent = input.bool()?;
+        let gone = input.varint()?;
         let rank = input.option(rank)?;
         let found = input.option(|input| Ok((input.u64()?, entry(input)?)))?;
         found.iter().try_for_each(|(_, entry)| entry.validate())?;

@@ -29,7 +29,8 @@ impl Node {
             service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
             rpc::WRITE => self.serve_write(from, body, responder)?,
             rpc::LATCH => {
-                let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
+                let request = wire::decode(body, Decoder::value)?;
+                let requests = self.inner.requests.clone();
                 let holder = from.node;
                 // A release that overtook its request would leave the keys latched until the deadline.
                 spawn_in_order(
@@ -45,7 +46,8 @@ impl Node {
             rpc::SCREEN => responder.send(self.inner.requests.coordinator.serve_screen(body)?),
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
-                let (request, requests) = (wire::decode(body, Decoder::value)?, self.inner.requests.clone());
+                let request = wire::decode(body, Decoder::value)?;
+                let requests = self.inner.requests.clone();
                 task::spawn(async move { responder.send(requests.views.serve_peer_view(request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
@@ -125,7 +127,8 @@ impl Node {
 
     fn serve_write(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
-        let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
+        let requests = self.inner.requests.clone();
+        let span = span_of(trace, from)?;
         let work = async move {
             let outcome = requests.writer.serve_write(group, batch, deadline_in(timeout_ms)).await;
             responder.send(rpc::put_forwarded(&outcome, quorate_state::command::put_replies));
@@ -136,7 +139,8 @@ impl Node {
 
     fn serve_read(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let (trace, read) = rpc::traced(body, rpc::read)?;
-        let (requests, span) = (self.inner.requests.clone(), span_of(trace, from)?);
+        let requests = self.inner.requests.clone();
+        let span = span_of(trace, from)?;
         let work = async move {
             let outcome = requests.reader.read_from_replica(&read, deadline_in(read.timeout_ms)).await;
             responder.send(requests.views.clone().encode_for_peer(read, outcome).await);

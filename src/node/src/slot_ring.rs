@@ -114,7 +114,8 @@ impl SlotTable {
     fn shares(&self, groups: &BTreeSet<GroupId>) -> Vec<(GroupId, usize, usize)> {
         let mut own: Vec<_> = groups.iter().map(|&group| (group, self.slots_of(group).len())).collect();
         own.sort_by_key(|&(group, own)| (Reverse(own), group));
-        let (all, count) = (usize::from(SLOTS), own.len());
+        let all = usize::from(SLOTS);
+        let count = own.len();
         let share = |rank| all / count + usize::from(rank < all % count);
         own.into_iter().enumerate().map(|(rank, (group, own))| (group, own, share(rank))).collect()
     }
@@ -141,7 +142,8 @@ impl SlotTable {
     /// Returns whether some groups have far more slots than others.
     pub fn is_uneven(&self, groups: &BTreeSet<GroupId>) -> bool {
         let counts = || groups.iter().map(|&group| self.slots_of(group).len());
-        let (most, fewest) = (counts().max().unwrap_or(0), counts().min().unwrap_or(0));
+        let most = counts().max().unwrap_or(0);
+        let fewest = counts().min().unwrap_or(0);
         most - fewest > usize::from(SLOTS) / groups.len().max(1) / UNEVEN_SHARE
     }
 
@@ -162,7 +164,8 @@ impl SlotTable {
 
     /// Builds a table from ranges in order. Without any range, the table has no owners.
     pub fn from_ranges(ranges: impl IntoIterator<Item = SlotRange>) -> Result<Self, SlotTableError> {
-        let (mut table, mut expected) = (Self::default(), 0);
+        let mut table = Self::default();
+        let mut expected = 0;
         for SlotRange { first, last, group } in ranges {
             if first != expected || last < first {
                 return Err(SlotTableError::Broken { first, last, expected });

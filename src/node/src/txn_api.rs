@@ -48,7 +48,8 @@ impl Node {
         delegation: Option<Delegation>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let (requests, is_delegated) = (&self.inner.requests, delegation.is_some());
+        let requests = &self.inner.requests;
+        let is_delegated = delegation.is_some();
         if mutant!(TrustLatches) && latches.is_some() && !is_delegated {
             txn.watched.clear();
         }

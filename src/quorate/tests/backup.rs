@@ -86,7 +86,8 @@ async fn version(cluster: &Cluster, key: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: many keys or requests"]
 async fn backup_restores_to_any_group_count_and_versions_increase() {
-    let (source, dir) = (Cluster::of(3).await, quorate_test_dir::tempdir().unwrap());
+    let source = Cluster::of(3).await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = fill(&source).await;
     text(&source, &["namespace", "set", "default", "--eviction=none"], b"");
@@ -101,7 +102,8 @@ async fn backup_restores_to_any_group_count_and_versions_increase() {
         redis.call(command).await;
     }
     text(&source, &["backup", "create", "--incremental", location], b"");
-    let (expected, before) = (exported(&source), version(&source, "text").await);
+    let expected = exported(&source);
+    let before = version(&source, "text").await;
     redis.call("flushall").await;
     for count in [1, 3, 7] {
         let target = Cluster::single_with(groups(count)).await;
@@ -153,7 +155,8 @@ async fn field_deadlines_survive_slot_migration_failover_and_restore() {
     source.servers.remove(2).kill();
     assert_field_deadlines(&source, later, "the failover").await;
 
-    let (target, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let target = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     // The other groups may still be electing their leaders.
     let back_up = async || run(&source, &["backup", "create", location], b"").status.success().then_some(());
@@ -181,7 +184,8 @@ fn large_lines() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_survive_import_backup_restore_and_export() {
-    let (cluster, dir) = (Cluster::single_with(groups(3)).await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single_with(groups(3)).await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let result = text(&cluster, &["import", "-"], large_lines().as_bytes());
@@ -201,8 +205,9 @@ async fn large_values_survive_import_backup_restore_and_export() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_keeps_database_numbers_that_are_free() {
-    let (source, target, dir) =
-        (Cluster::single().await, Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let source = Cluster::single().await;
+    let target = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     for (name, db) in [("jobs", 3), ("taken", 1024), ("pages", 1030)] {
         source.client(0).put(&format!("/v1/namespaces/{name}"), &format!(r#"{{"db":{db}}}"#)).await.json(200);
@@ -227,7 +232,8 @@ fn corrupt_only_backup(dir: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn schedule_replaces_a_corrupt_full_backup() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     fill(&cluster).await;
     text(&cluster, &["backup", "create", location], b"");
@@ -241,7 +247,8 @@ async fn schedule_replaces_a_corrupt_full_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_backup_restores_nothing() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = fill(&cluster).await;
     text(&cluster, &["backup", "create", location], b"");
@@ -261,7 +268,8 @@ async fn corrupt_backup_restores_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let created = text(&cluster, &["backup", "create", location], b"");
     let (intact, _) = created.split_once(':').unwrap();
@@ -289,8 +297,9 @@ async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
-    let (first, second, dir) =
-        (Cluster::single().await, Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let first = Cluster::single().await;
+    let second = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     for (cluster, kind) in [(&first, "-full-"), (&second, "-full-"), (&first, "-incremental-")] {
         let created = text(cluster, &["backup", "create", "--incremental", location], b"");
@@ -300,7 +309,8 @@ async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lacks() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let dump = path.to_str().unwrap();
     let mut redis = fill(&cluster).await;
@@ -365,7 +375,8 @@ async fn rdb_file_is_imported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scheduled_backups_run() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     fill(&cluster).await;
     let client = &cluster.servers[0].client;
     client.get("/v1/backup/schedule").await.problem(404, "miss");
@@ -395,7 +406,8 @@ async fn scheduled_backups_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_location_is_refused_and_files_are_private() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let client = &cluster.servers[0].client;
     let schedule = |name: &str| {
         json!({ "location": dir.path().join(name), "every_ms": 3_600_000, "keep_ms": 3_600_000 }).to_string()

@@ -43,7 +43,8 @@ async fn client_reads_and_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_loads_a_missing_key_once() {
     let cluster = Cluster::of(3).await;
-    let (minute, loads) = (Duration::from_secs(60), AtomicUsize::new(0));
+    let minute = Duration::from_secs(60);
+    let loads = AtomicUsize::new(0);
     let caches = [(); 5].map(|()| Cache::new(client(&cluster)).ttl(minute).tags(["users"]));
     let load = async |value: Result<Option<u32>, &'static str>| {
         loads.fetch_add(1, SeqCst);
@@ -53,7 +54,8 @@ async fn cache_loads_a_missing_key_once() {
     assert!(join_all(readers).await.into_iter().all(|value| value.unwrap() == Some(1)));
     assert_eq!(loads.swap(0, SeqCst), 1);
     // The value is refreshed before it expires, and kept if the refresh fails.
-    let (cache, refreshing) = (&caches[0], caches[0].refresh(minute));
+    let cache = &caches[0];
+    let refreshing = caches[0].refresh(minute);
     assert_eq!(refreshing.get_or_load("user:42", || load(Ok(Some(2)))).await.unwrap(), Some(2));
     assert_eq!(refreshing.get_or_load("user:42", || load(Err("no database"))).await.unwrap(), Some(2));
     // A key that is missing at the origin is not loaded again until its tag is invalidated.
@@ -92,7 +94,8 @@ async fn failed_and_cancelled_loads_release_their_leases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
     let cluster = Cluster::of(1).await;
-    let (client, minute) = (client(&cluster), Duration::from_secs(60));
+    let client = client(&cluster);
+    let minute = Duration::from_secs(60);
     drop(client.lock("job", 10 * minute, Duration::ZERO).await.unwrap());
     let guard = client.lock("job", minute, minute).await.unwrap();
     assert!(matches!(client.lock("job", minute, Duration::ZERO).await, Err(LockError::Timeout { .. })));
@@ -108,7 +111,8 @@ async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_write_fails_after_the_lock_changes_owner() {
     let cluster = Cluster::of(3).await;
-    let (client, long) = (client(&cluster), Duration::from_secs(60));
+    let client = client(&cluster);
+    let long = Duration::from_secs(60);
     let first = client.acquire_lock("a job", "first", long, Duration::ZERO).await.unwrap().unwrap();
     assert!(client.acquire_lock("a job", "second", long, Duration::ZERO).await.unwrap().is_none());
     client.put("report", Put::new("1").fenced_by(&first)).await.unwrap();
@@ -202,7 +206,8 @@ async fn empty_and_longest_keys_work_over_both_protocols() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
     let mut redis = crate::support::Redis::connect(cluster.servers[1].resp).await;
-    let (longest, overlong) = ("%".repeat(65_536), "%".repeat(65_537));
+    let longest = "%".repeat(65_536);
+    let overlong = "%".repeat(65_537);
     client.put("", "empty").await.unwrap();
     client.put(&longest, "longest").await.unwrap();
     assert_eq!(redis.call_args(&["MGET", "", &overlong, &longest]).await, r#"["empty", nil, "longest"]"#);

@@ -27,7 +27,8 @@ async fn start_request(process: &Process) -> TcpStream {
 async fn shutdown_finishes_in_flight_requests_and_closes_idle_connections() {
     let mut process = Process::start();
     process.ready().await;
-    let (mut busy, mut also_busy) = (start_request(&process).await, start_request(&process).await);
+    let mut busy = start_request(&process).await;
+    let mut also_busy = start_request(&process).await;
     let mut idle = TcpStream::connect(process.http).await.unwrap();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     // Wait until the connection is accepted, because the kernel resets connections that are still in the

@@ -52,9 +52,10 @@ fn deadline() -> Instant {
 /// Stores a set with a duplicate member, as only a bug could.
 async fn store_invalid_set(cluster: &Cluster, name: &str) -> Key {
     let encoded = Bytes::from_static(&[5, 2, 2, 6, 2, 1, b'a', 2, 1, b'a']);
-    let (key, content) =
-        (Key::new(0, name.as_bytes()).unwrap(), content(&mut Decoder::new(encoded)).unwrap());
-    let (expiry, condition) = (Expiry::Never, Condition::None);
+    let key = Key::new(0, name.as_bytes()).unwrap();
+    let content = content(&mut Decoder::new(encoded)).unwrap();
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     let set = Set { key: key.clone(), value: Bytes::new(), content, expiry, condition };
     cluster.servers[0].node.write(Command::Set(set), deadline()).await.unwrap();
     key
@@ -77,7 +78,8 @@ async fn restore_rejects_a_stream_whose_last_id_is_below_its_top_entry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() {
     let cluster = Cluster::single().await;
-    let (mut redis, payload) = (Redis::connect(cluster.servers[0].resp).await, compressed_list());
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let payload = compressed_list();
     assert_eq!(redis.call("MULTI").await, "+OK");
     for _ in 0..6 {
         redis.send(&restore("list", &payload)).await;
@@ -90,7 +92,8 @@ async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_verify_names_a_key_whose_value_is_invalid() {
-    let (cluster, directory) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let directory = quorate_test_dir::tempdir().unwrap();
     store_invalid_set(&cluster, "broken").await;
     let backup = |action: &str| {
         let mut command = ProcessCommand::new(env!("CARGO_BIN_EXE_quorate"));
@@ -109,7 +112,8 @@ async fn backup_verify_names_a_key_whose_value_is_invalid() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_snapshot_is_taken_until_an_invalid_key_is_deleted() {
     let cluster = Cluster::single().await;
-    let (key, node) = (store_invalid_set(&cluster, "broken").await, &cluster.servers[0].node);
+    let key = store_invalid_set(&cluster, "broken").await;
+    let node = &cluster.servers[0].node;
     let group = node.group_of(&key).unwrap();
     let error = node.snapshot(group, deadline()).await.unwrap_err().to_string();
     assert!(error.contains("key \"broken\" in namespace 0: invalid set"), "{error}");

@@ -117,8 +117,9 @@ fn alerts_and_dashboard_use_only_documented_metrics() {
 
 #[test]
 fn every_alert_has_a_test_and_a_section_of_the_runbook() {
-    let (alerts, tests, runbook) =
-        (file(ALERTS), file("deploy/prometheus/alerts_test.yml"), file("docs/operations/runbook.md"));
+    let alerts = file(ALERTS);
+    let tests = file("deploy/prometheus/alerts_test.yml");
+    let runbook = file("docs/operations/runbook.md");
     let alerts = values_of(&alerts, "alert:");
     assert!(!alerts.is_empty());
     let tested: BTreeSet<String> = values_of(&tests, "alertname:").into_iter().collect();

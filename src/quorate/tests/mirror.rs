@@ -320,7 +320,8 @@ async fn slow_transfer_does_not_overwrite_a_newer_state_in_an_exact_copy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mirror_refuses_the_redis_port_of_a_node() {
     let cluster = Cluster::single().await;
-    let (from, to) = (cluster.servers[0].http.to_string(), format!("redis://{}", cluster.servers[0].resp));
+    let from = cluster.servers[0].http.to_string();
+    let to = format!("redis://{}", cluster.servers[0].resp);
     let output = crate::backup::run(&cluster, &["mirror", "--from", &from, "--to", &to, "--replace"], b"");
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(printed.contains("is a Quorate node"), "{printed}");

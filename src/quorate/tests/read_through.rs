@@ -97,7 +97,8 @@ async fn only_the_owner_renews_or_releases_a_fill_lease() {
         assert_eq!(redis.call(&format!("cache.release k {token}")).await, reply);
     }
     let current = token(&mut redis).await;
-    let (http, path) = (cluster.client(0), "/v1/kv/default/k");
+    let http = cluster.client(0);
+    let path = "/v1/kv/default/k";
     for (token, ttl_ms, status) in [(&revoked, 60_000, 412), (&current, 60_001, 422), (&current, 60_000, 204)]
     {
         let body = json!({ "op": "touch", "ttl_ms": ttl_ms }).to_string();

@@ -150,7 +150,8 @@ impl Nodes {
     /// Lowers the last ID of the stream in a stopped node's snapshot below its top entry, 5-1, and purges the log.
     async fn invalidate_snapshot(&self, node: usize) {
         let store = SnapshotStore::open(self.data(node).join("snapshots")).unwrap();
-        let (snapshot, mut writer) = (store.current(GROUP).unwrap(), store.begin(GROUP).unwrap());
+        let snapshot = store.current(GROUP).unwrap();
+        let mut writer = store.begin(GROUP).unwrap();
         let mut chunks: Vec<_> =
             (0..snapshot.chunks()).map(|chunk| snapshot.read_chunk(chunk).unwrap()).collect();
         let keys = chunks.last_mut().unwrap();

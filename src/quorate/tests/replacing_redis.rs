@@ -249,7 +249,8 @@ async fn disabled_commands_are_unknown_everywhere_and_rules_may_name_newer_ones(
 #[tokio::test]
 async fn append_only_directory_is_replayed_without_credentials_or_early_expiry() {
     let dir = quorate_test_dir::tempdir().unwrap();
-    let (past, future) = (wall_ms() - 60_000, wall_ms() + 3_600_000);
+    let past = wall_ms() - 60_000;
+    let future = wall_ms() + 3_600_000;
     let commands = format!(
         "SELECT 3; SET kept 1 PXAT {past}; PERSIST kept; SET extended 1 PXAT {past}; PEXPIREAT extended {future}; \
          SET expired 1 PXAT {past}; INCR expired; HSET h a 1 b 2 c 3; HPEXPIREAT h {past} FIELDS 2 a b; \
@@ -310,7 +311,8 @@ async fn interrupted_import_is_repeated_and_a_complete_one_is_not() {
     let dir = quorate_test_dir::tempdir().unwrap();
     write_append_only_dir(dir.path(), &dump("regular_set"), &request("INCR n"));
     // Opening a FIFO without a writer blocks, so this import stops after the commands of the first two files.
-    let (manifest, fifo) = (fs::read_to_string(dir.path().join(MANIFEST)).unwrap(), "appendonlydir/fifo");
+    let manifest = fs::read_to_string(dir.path().join(MANIFEST)).unwrap();
+    let fifo = "appendonlydir/fifo";
     fs::write(dir.path().join(MANIFEST), format!("{manifest}file fifo seq 2 type i\n")).unwrap();
     assert!(Command::new("mkfifo").arg(dir.path().join(fifo)).status().unwrap().success());
     let server = RedisServer::start(command(dir.path(), "--appendonly yes"));

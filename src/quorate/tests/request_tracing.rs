@@ -79,10 +79,12 @@ async fn lease_read_without_a_quorum_round_is_traced() {
     client.post("/v1/cluster/groups/1/voters?wait=30s", r#"{"node":2}"#).await.json(200);
     // The key `b` is in group 1.
     client.put("/v1/kv/default/b", r#"{"value":1}"#).await.json(201);
-    let (number, alone) = (Cell::new(0), [("route".to_owned(), vec!["request".to_owned()])]);
+    let number = Cell::new(0);
+    let alone = [("route".to_owned(), vec!["request".to_owned()])];
     eventually("a read finds a valid lease", async || {
         number.set(number.get() + 1);
-        let (id, path) = (format!("l-{}", number.get()), "/v1/kv/default/b?consistency=lease");
+        let id = format!("l-{}", number.get());
+        let path = "/v1/kv/default/b?consistency=lease";
         client.send("GET", path, &[("x-request-id", &id)], "").await.json(200);
         let events = eventually("the read's route is logged", async || {
             let events = logged(&leader, &id);

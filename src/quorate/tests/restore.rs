@@ -65,7 +65,8 @@ async fn exact_restore_returns_namespace_to_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
-    let (cluster, dir) = (Cluster::single().await, quorate_test_dir::tempdir().unwrap());
+    let cluster = Cluster::single().await;
+    let dir = quorate_test_dir::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     call_all(&mut redis, &["lock.acquire moved old 600000", "lock.acquire released old 600000"]).await;

@@ -183,7 +183,8 @@ mod tests {
         let assert_matches = |spec: &Spec| {
             let info = quorate_commands::command_info::by_name(spec.name)
                 .unwrap_or_else(|| panic!("no command info for {}", spec.name));
-            let (keys, writes) = (spec.keys, info.flags.contains(&"write"));
+            let keys = spec.keys;
+            let writes = info.flags.contains(&"write");
             // Such keys have no fixed positions.
             let is_counted =
                 [KeyPositions::NUMKEYS_SECOND, KeyPositions::NUMKEYS_FIRST, KeyPositions::NUMKEYS_PAIRS]

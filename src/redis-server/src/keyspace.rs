@@ -29,7 +29,8 @@ pub(crate) async fn run(
     keyspace: KeyspaceOp,
 ) -> Value {
     let scope = scope(session.listener_kind);
-    let (namespace, consistency) = (context.namespace, session.consistency);
+    let namespace = context.namespace;
+    let consistency = session.consistency;
     let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
     let deadline = Instant::now() + node.request_timeout();
     let reply = match keyspace {

@@ -111,7 +111,9 @@ impl Resp {
             let Some((ticket, displaced)) = admission.admit() else {
                 return reject(&stream, &acceptor, &self.shared);
             };
-            let (acceptor, shared, stopping) = (acceptor.clone(), self.shared.clone(), watcher.clone());
+            let acceptor = acceptor.clone();
+            let shared = self.shared.clone();
+            let stopping = watcher.clone();
             connections.spawn(async move {
                 let waiting = shared.clone();
                 tokio::select! {

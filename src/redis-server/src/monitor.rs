@@ -35,7 +35,8 @@ pub(crate) fn report(
         let Some(called) = entry.spec.resolve(&frame[1..]) else { continue };
         let has_flag =
             |flag| command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&flag));
-        let (may_have_secrets, is_admin) = (has_flag("no_auth"), has_flag("admin"));
+        let may_have_secrets = has_flag("no_auth");
+        let is_admin = has_flag("admin");
         if is_admin || !(is_authenticated || may_have_secrets) {
             continue;
         }

@@ -331,7 +331,8 @@ impl Broker {
 
     fn payload(&self, channel: &Bytes, text: &Bytes) -> Arc<MessagePayload> {
         let charge = self.account.charge(size_of::<MessagePayload>() + channel.len() + text.len(), 0);
-        let (channel, text) = (detach_argument(channel), detach_argument(text));
+        let channel = detach_argument(channel);
+        let text = detach_argument(text);
         Arc::new(MessagePayload { channel, text, charge })
     }
 
@@ -407,7 +408,8 @@ fn matching<'a>(
         .range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()))
         .take_while(move |_| !is_shard)
         .filter_map(|subscribed| Some((subscribed, subscribed.1.pattern.as_ref()?)));
-    let (mut total_steps, mut searches) = (0_usize, 0);
+    let mut total_steps = 0_usize;
+    let mut searches = 0;
     for (_, pattern) in patterns.clone() {
         let steps = pattern.search_steps(channel);
         total_steps = total_steps.saturating_add(steps);
@@ -638,15 +640,14 @@ mod tests {
     #[tokio::test]
     async fn message_is_delivered_once_per_subscription() {
         let broker = Arc::new(Broker::new(&Arc::default()));
-        let (mut one, mut other) = (
-            Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone),
-            Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone),
-        );
+        let mut one = Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone);
+        let mut other = Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone);
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Pattern, b"n*"), Some(2));
         assert_eq!(other.add(TopicKind::Shard, b"news"), Some(1));
-        let (news, text) = (Bytes::from_static(b"news"), Bytes::from_static(b"x"));
+        let news = Bytes::from_static(b"news");
+        let text = Bytes::from_static(b"x");
         assert_eq!((broker.publish(false, &news, &text), broker.publish(true, &news, &text)), (2, 1));
         for expected in ["message", "pmessage"] {
             let PushMessage::Published(message) = poll_fn(|cx| one.poll(cx)).await else { panic!() };
@@ -689,7 +690,8 @@ mod tests {
 
     #[tokio::test]
     async fn slow_subscriber_is_disconnected() {
-        let (broker, client) = (Arc::new(Broker::new(&Arc::default())), RespClient::for_test());
+        let broker = Arc::new(Broker::new(&Arc::default()));
+        let client = RespClient::for_test();
         let mut slow = Subscriptions::new(&broker, &client, ListenerKind::Standalone);
         slow.add(TopicKind::Channel, b"c");
         for _ in 0..=SUBSCRIBER_MESSAGES_MAX {

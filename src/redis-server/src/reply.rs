@@ -40,7 +40,8 @@ pub(crate) fn write_reply(
     results: impl ExactSizeIterator<Item = Result<WriteOk>>,
     builder: WriteReplyBuilder,
 ) -> Value {
-    let (mut applied, mut failed) = (Few::with_capacity(results.len()), Vec::new());
+    let mut applied = Few::with_capacity(results.len());
+    let mut failed = Vec::new();
     for result in results {
         match result {
             Ok(ok) => applied.push(Applied { reply: ok.reply, time_ms: ok.time_ms }),

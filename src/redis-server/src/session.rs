@@ -221,7 +221,8 @@ impl Session {
 
     /// Returns the context of the next commands. `databases` is the number of databases in the cluster.
     pub(crate) fn context(&self, databases: NamespaceId) -> Context {
-        let (namespace, value_bytes_max) = (self.namespace, self.value_bytes_max);
+        let namespace = self.namespace;
+        let value_bytes_max = self.value_bytes_max;
         let databases = match self.listener_kind {
             ListenerKind::Standalone => databases,
             ListenerKind::Cluster => 1,

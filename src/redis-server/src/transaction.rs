@@ -164,7 +164,8 @@ fn check_again(call: &Call<'_>, queued: &[(Context, &Frame)]) -> Result<(), Valu
     let user = caller.as_ref().map_err(acl::denied_reply)?;
     for (context, frame) in queued {
         if let Err(refusal) = acl::dry_run(user, context, frame) {
-            let (authenticator, client) = (call.node.authenticator(), Some(&*call.session.client));
+            let authenticator = call.node.authenticator();
+            let client = Some(&*call.session.client);
             let guard = acl::Guard { authenticator, caller: &caller, client, is_in_transaction: true };
             return Err(guard.refuse(user, &refusal, context.wall_ms));
         }
@@ -323,7 +324,8 @@ fn plan_one(
         Some(CommandKind::Server(server)) => return Ok(QueuedReply::Server(server, frame[1..].to_vec())),
         None => return Err(Value::Error(ABORTED.to_owned())),
     };
-    let (spec, arguments) = (&command.spec, &frame[1..]);
+    let spec = &command.spec;
+    let arguments = &frame[1..];
     if is_slow_to_plan(spec, arguments) {
         return Ok(QueuedReply::Steps);
     }
@@ -367,7 +369,8 @@ fn add(command: Command, commands: &mut Vec<Command>) -> Option<usize> {
 
 /// Delivers the messages of a committed transaction, and replaces them with their replies.
 async fn publish(node: &ClusterNode, publication: Option<Publication>, pending: &mut [QueuedReply]) {
-    let (mut indexes, mut messages) = (Vec::new(), Vec::new());
+    let mut indexes = Vec::new();
+    let mut messages = Vec::new();
     for (index, reply) in pending.iter().enumerate() {
         if let QueuedReply::Publish(message) = reply {
             indexes.push(index);
@@ -433,7 +436,8 @@ async fn build_replies(
 ) -> Value {
     let mut replies = replies.into_iter();
     let mut values = Vec::with_capacity(pending.len());
-    let (mut reply_bytes, mut time_slice) = (0, YieldBudget::start());
+    let mut reply_bytes = 0;
+    let mut time_slice = YieldBudget::start();
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => Value::err(format_args!(

@@ -12,7 +12,8 @@ const NS_PER_MS: u64 = 1_000_000;
 /// Makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their distance would alternate between two
 /// values, and a key that expires at a Unix time 10,000 ms from now could have a TTL of 10,001 ms.
 static PHASE_NS: LazyLock<u64> = LazyLock::new(|| {
-    let (boot_ns, wall_ns) = (ns(ClockId::Boottime), ns(ClockId::Realtime));
+    let boot_ns = ns(ClockId::Boottime);
+    let wall_ns = ns(ClockId::Realtime);
     (wall_ns % NS_PER_MS + NS_PER_MS - boot_ns % NS_PER_MS) % NS_PER_MS
 });
 
@@ -80,7 +81,9 @@ mod tests {
         let mut distances = BTreeMap::<u64, u32>::new();
         let end_ms = boot_ms() + 20;
         while boot_ms() < end_ms {
-            let (before_ms, wall_ms, after_ms) = (boot_ms(), wall_ms(), boot_ms());
+            let before_ms = boot_ms();
+            let wall_ms = wall_ms();
+            let after_ms = boot_ms();
             if before_ms == after_ms {
                 *distances.entry(wall_ms - before_ms).or_default() += 1;
             }

@@ -41,7 +41,8 @@ pub(super) fn scan(from: &[u8], keys: u32, serializable: bool) -> Bytes {
 
 /// The count of a `RangeResponse { count = 4 }`.
 pub(super) fn range_count(message: &[u8]) -> anyhow::Result<u64> {
-    let (mut rest, mut count) = (message, 0);
+    let mut rest = message;
+    let mut count = 0;
     while !rest.is_empty() {
         let tag = take_varint(&mut rest)?;
         match tag & 7 {

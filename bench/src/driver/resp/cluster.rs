@@ -128,7 +128,8 @@ impl ClusterConnection {
         let mut redirected = Vec::new();
         for (node, part) in self.nodes.iter_mut().enumerate() {
             for timed_reply in part.replies.drain(..) {
-                let (index, request) = (part.indexes[timed_reply.index], part.requests[timed_reply.index]);
+                let index = part.indexes[timed_reply.index];
+                let request = part.requests[timed_reply.index];
                 let to = match &timed_reply.reply {
                     Reply::Refused(text) if may_redirect => self.driver.follow(text, node)?,
                     _ => None,

@@ -135,7 +135,9 @@ mod tests {
 
     #[test]
     fn requests_are_commands() {
-        let (resp, mut out, mut expected) = (resp(), Vec::new(), Vec::new());
+        let resp = resp();
+        let mut out = Vec::new();
+        let mut expected = Vec::new();
         resp.encode(Request::Get(7), &mut out);
         resp.encode(Request::Set(12_345), &mut out);
         push_command(&["GET", "0007"], &mut expected);

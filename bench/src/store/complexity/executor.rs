@@ -131,7 +131,8 @@ impl Executor {
     }
 
     fn scan(&self, limit: usize) -> usize {
-        let (mut found, mut next) = (0, Some(Position::default()));
+        let mut found = 0;
+        let mut next = Some(Position::default());
         while let Some(from) = next.filter(|_| found < limit) {
             let request = ScanRequest {
                 namespace: 0,

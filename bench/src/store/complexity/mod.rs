@@ -69,7 +69,8 @@ impl Complexity {
 
 /// Measures the cases and prints the table. Fails if a case is flagged.
 pub(crate) fn run(arguments: &ComplexityArguments, json: bool) -> anyhow::Result<()> {
-    let (small, large) = (Dataset::new(arguments.small)?, Dataset::new(arguments.large)?);
+    let small = Dataset::new(arguments.small)?;
+    let large = Dataset::new(arguments.large)?;
     let title = format!("CPU time of commands at {} and {} elements", small.size, large.size);
     let mut table =
         Table::new(title, ["command", "redis", "small_us", "large_us", "growth", "growth_max", "flag"]);
@@ -119,7 +120,8 @@ impl Dataset {
         let mut executor = self.executor.fork();
         let mut times = Vec::new();
         for index in (self.size / 4..).take(runs) {
-            let (mut reply, mut time) = (Value::Null, Duration::ZERO);
+            let mut reply = Value::Null;
+            let mut time = Duration::ZERO;
             for line in case.split("; ") {
                 let arguments = cases::expand(line, self.size, index, &reply);
                 let start = cpu_time();
@@ -168,7 +170,8 @@ mod tests {
         const FASTER_THAN_DOCUMENTED: [&str; 1] = ["LINDEX l {i}"];
         let dataset = Dataset::new(SIZE).unwrap();
         for (complexity, case) in cases() {
-            let (mut executor, mut reply) = (dataset.executor.fork(), Value::Null);
+            let mut executor = dataset.executor.fork();
+            let mut reply = Value::Null;
             let lines: Vec<&str> = case.split("; ").collect();
             let (last, earlier) = lines.split_last().unwrap();
             for line in earlier {

@@ -70,7 +70,8 @@ pub(crate) fn run(arguments: &LogArguments) -> anyhow::Result<Vec<Table>> {
         disk.take_syncs()?;
         let mut space = DiskUsage::new(&log, dir.path(), disk_usage_title(&options, arguments.lagging));
         let (latencies, elapsed) = appenders::run(arguments, &log, || space.sample()).await?;
-        let (after, syncs) = (log.stats(), disk.take_syncs()?);
+        let after = log.stats();
+        let syncs = disk.take_syncs()?;
         log.close()?;
         Ok(vec![summary(arguments, &latencies, elapsed, (&before, &after), &syncs), space.table])
     })

@@ -71,7 +71,8 @@ impl PrefixSums {
     fn of(adds: impl Iterator<Item = (u64, i128)>) -> Self {
         let mut adds: Vec<_> = adds.collect();
         adds.sort_unstable();
-        let (mut down, mut up) = (0, 0);
+        let mut down = 0;
+        let mut up = 0;
         let running = adds.into_iter().map(|(at_ns, by)| {
             down += by.min(0);
             up += by.max(0);

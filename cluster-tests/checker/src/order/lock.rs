@@ -14,7 +14,8 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     // A write without a version may have released the lock. Its outcome is unknown, or it used the Redis protocol.
     let unordered: Vec<_> = operations.iter().filter(|op| may_write(op) && version(op).is_none()).collect();
     for pair in writes.windows(2) {
-        let (before, after) = (pair[0].1, pair[1].1);
+        let before = pair[0].1;
+        let after = pair[1].1;
         let may_be_released = || {
             unordered.iter().any(|op| op.call_ns <= after.return_ns && latest_effect_ns(op) >= before.call_ns)
         };

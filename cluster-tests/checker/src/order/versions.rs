@@ -61,7 +61,8 @@ fn versions_are_monotonic<'a>(operations: &[&'a Operation], report: &mut impl Re
 
 /// The violation, if any, shown by `op`, which was called after `before` returned.
 fn order_violation(op: &Operation, before: &Operation) -> Option<Kind> {
-    let (now, old) = (version(op)?, version(before)?);
+    let now = version(op)?;
+    let old = version(before)?;
     match (&op.output, &before.output) {
         (Some(Output::Written { .. }), _) => (now <= old).then_some(Kind::VersionOrder),
         (Some(Output::Deleted { deleted: true, .. }), _) => (now <= old).then_some(Kind::VersionOrder),

@@ -246,7 +246,8 @@ fn step_limit_is_enforced() {
 fn long_valid_history_is_decided() {
     let mut history = Vec::new();
     for round in 0..1000u64 {
-        let (start, last) = (round * 100, round * 10 + 4);
+        let start = round * 100;
+        let last = round * 10 + 4;
         history
             .extend((1..=4).map(|i| set(start + i, start + 50 - i, &format!("{round}-{i}"), round * 10 + i)));
         history.push(read(start + 60, start + 70, Some((&format!("{round}-4"), last))));

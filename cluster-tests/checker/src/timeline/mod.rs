@@ -57,7 +57,8 @@ pub fn page(title: &str, drawings: &[Drawing]) -> String {
 
 fn section(page: &mut String, drawing: &Drawing) {
     let Violation { key, kind, detail } = &drawing.violation;
-    let (key, detail) = (escape(key), escape(detail));
+    let key = escape(key);
+    let detail = escape(detail);
     let _ = write!(page, "<section><h2>{kind:?} on key {key}</h2><p>{detail}</p><div class=scroll>");
     svg(page, drawing);
     page.push_str("</div>");
@@ -70,7 +71,8 @@ fn section(page: &mut String, drawing: &Drawing) {
     for (index, op) in drawing.operations.iter().enumerate() {
         let rank = rank(drawing, index);
         let time = op.time_ms.map_or(String::new(), |ms| ms.to_string());
-        let (what, class) = (escape(&describe(op)), class(drawing, index));
+        let what = escape(&describe(op));
+        let class = class(drawing, index);
         let _ = write!(
             page,
             "<tr class=\"{class}\"><td>{rank}<td>{}<td>{} … {}<td>{what}<td>{time}</tr>",
@@ -108,9 +110,12 @@ fn bar(page: &mut String, drawing: &Drawing, lanes: &Lanes, index: usize) {
     let x = LEFT_PX + bar.from * STEP_PX;
     let width = (bar.to - bar.from) * STEP_PX - 4;
     let y = bar.lane * LANE_PX + 4;
-    let (hover, class, rank) = (escape(&describe(op)), class(drawing, index), rank(drawing, index));
+    let hover = escape(&describe(op));
+    let class = class(drawing, index);
+    let rank = rank(drawing, index);
     let label = escape(&label(op).chars().take(LABEL_CHARS_MAX).collect::<String>());
-    let (text_y, high) = (LANE_PX / 2, LANE_PX - 10);
+    let text_y = LANE_PX / 2;
+    let high = LANE_PX - 10;
     let _ = write!(
         page,
         "<g class=\"{class}\"><title>{hover}</title><rect x={x} y={y} width={width} height={high} rx=4 />\

@@ -38,7 +38,8 @@ pub(super) fn cycles(graph: &Graph) -> Vec<FoundCycle> {
     let of_component = |nodes: Vec<usize>| {
         let component = graph.subgraph(&nodes, &mut index_map);
         let worst = worst_cycle(&component);
-        let (kind, length) = (kind(&worst), worst.len());
+        let kind = kind(&worst);
+        let length = worst.len();
         let short = short_cycle(&component, false).filter(|short| short.len() < length);
         let mut steps = short.unwrap_or(worst);
         steps.iter_mut().for_each(|step| step.transaction = nodes[step.transaction]);
@@ -153,13 +154,15 @@ impl<'a> CycleSearch<'a> {
     }
 
     fn relax_edges(&mut self, state: usize, goal: usize) {
-        let (node, has_rw) = (state / 2, state % 2 == 1);
+        let node = state / 2;
+        let has_rw = state % 2 == 1;
         for edge in self.graph.edges_of(node) {
             let is_rw = self.single_rw && edge.relation == Relation::ReadWrite;
             if is_rw && has_rw {
                 continue;
             }
-            let (to, will_have_rw) = (edge.to as usize, is_rw || has_rw);
+            let to = edge.to as usize;
+            let will_have_rw = is_rw || has_rw;
             let is_back = to == self.start && will_have_rw == self.single_rw;
             let next = if is_back { goal } else { 2 * to + usize::from(will_have_rw) };
             let is_onward = edge.relation == Relation::FromJunction;

@@ -69,7 +69,9 @@ pub(super) fn by_key(history: &[Transaction]) -> Vec<ListHistory<'_>> {
 
 impl<'a> ListHistory<'a> {
     fn new(key: &'a str, history: &'a [Transaction]) -> Self {
-        let (appends, reads, anomalies) = (Vec::new(), Vec::new(), Vec::new());
+        let appends = Vec::new();
+        let reads = Vec::new();
+        let anomalies = Vec::new();
         Self { key, history, appends, reads, order: &[], anomalies }
     }
 
@@ -95,7 +97,8 @@ impl<'a> ListHistory<'a> {
     pub(super) fn find_order(&mut self, committed: &mut [bool]) {
         self.appends.sort_by_key(|append| append.element);
         if let Some(twice) = self.appends.windows(2).find(|pair| pair[0].element == pair[1].element) {
-            let (element, both) = (twice[0].element, [twice[0].transaction, twice[1].transaction]);
+            let element = twice[0].element;
+            let both = [twice[0].transaction, twice[1].transaction];
             self.record(AnomalyKind::Duplicate, format!("had {element} appended twice"), &both);
         }
         let Some(longest) = (0..self.reads.len()).max_by_key(|read| self.reads[*read].elements.len()) else {
@@ -137,7 +140,8 @@ impl<'a> ListHistory<'a> {
 
     /// Checks that each element of a read was appended once, by a transaction that did not fail.
     fn check_elements(&mut self, read: usize, committed: &mut [bool]) {
-        let (reader, elements) = (self.reads[read].transaction, self.reads[read].elements);
+        let reader = self.reads[read].transaction;
+        let elements = self.reads[read].elements;
         for &element in elements {
             let Some(append) = self.find(element) else {
                 self.record(
@@ -171,7 +175,8 @@ impl<'a> ListHistory<'a> {
             _ => false,
         };
         if let Some(append) = self.appends.iter().find(is_out_of_order) {
-            let (element, writer) = (append.element, append.transaction);
+            let element = append.element;
+            let writer = append.transaction;
             let description =
                 format!("contains {element} without the same transaction's previous append before it");
             self.record(AnomalyKind::IncompatibleOrder, description, &[writer]);
@@ -202,7 +207,8 @@ impl<'a> ListHistory<'a> {
         let Some(reader) = self.last_read().map(|read| read.transaction) else { return };
         let last_call_ns = self.history[reader].call_ns;
         if let Some(lost) = self.appends.iter().find(|append| self.is_lost(append, last_call_ns)) {
-            let (element, writer) = (lost.element, lost.transaction);
+            let element = lost.element;
+            let writer = lost.transaction;
             self.record(AnomalyKind::LostAppend, format!("lacks {element}"), &[reader, writer]);
         }
     }

@@ -47,7 +47,8 @@ pub fn check(history: &[Transaction]) -> TxnVerdict {
 
 /// Adds a write of unknown outcome for each value that was read and not written.
 fn with_external_writes(history: &[Transaction]) -> Vec<Transaction> {
-    let (mut written, mut read) = (BTreeSet::new(), BTreeSet::new());
+    let mut written = BTreeSet::new();
+    let mut read = BTreeSet::new();
     for operation in history.iter().flat_map(|transaction| &transaction.operations) {
         match operation {
             MicroOp::Append { key, element } => drop(written.insert((key, *element))),

@@ -18,7 +18,8 @@ impl Cluster {
                 network.listeners(id)
             }
         };
-        let (disk, clocks) = (self.make_disk(id)?, self.make_clocks(id)?);
+        let disk = self.make_disk(id)?;
+        let clocks = self.make_clocks(id)?;
         let name = format!("quorate-{}-{id}", std::process::id());
         let limit = self.options.memory_limit.map(|bytes| MemoryLimit::new(&name, bytes)).transpose()?;
         self.nodes.insert(id, ClusterNode { http, peer, resp, process: None, limit, disk, clocks });

@@ -22,7 +22,8 @@ const WRITE_DURATION: Duration = Duration::from_millis(450);
 
 /// Makes the default namespace `semi-sync`.
 pub(super) async fn choose_semi_sync(cluster: &Cluster) -> anyhow::Result<()> {
-    let (node, settings) = (cluster.endpoints()[0].1, json!({ "replication_mode": "semi-sync" }));
+    let node = cluster.endpoints()[0].1;
+    let settings = json!({ "replication_mode": "semi-sync" });
     admin::call(node, Method::PUT, "/v1/namespaces/default", settings).await?.parse::<Value>().map(drop)
 }
 
@@ -36,7 +37,8 @@ pub(super) async fn await_recovery(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Cuts the power to all nodes and returns the writes lost.
 pub(super) async fn cut_all_power(cluster: &mut Cluster) -> anyhow::Result<Losses> {
-    let (started, all_ids) = (Instant::now(), cluster.ids());
+    let started = Instant::now();
+    let all_ids = cluster.ids();
     let mut writes = write(cluster, started).await;
     cluster.crash(&all_ids, Some(PowerLoss::Dropped))?;
     all_ids.iter().try_for_each(|&id| cluster.start(id))?;
@@ -44,7 +46,8 @@ pub(super) async fn cut_all_power(cluster: &mut Cluster) -> anyhow::Result<Losse
     await_recovery(cluster).await?;
     ensure!(sum_of(cluster, "quorate_majority_power_losses_total").await? > 0, "no node reported the loss");
     writes.extend(write(cluster, started).await);
-    let (mut client, node) = (Client::default(), cluster.endpoints()[0].1);
+    let mut client = Client::default();
+    let node = cluster.endpoints()[0].1;
     for write in &mut writes {
         write.survived = wait::until("a key is read", RECOVERY_TIMEOUT, async || {
             let read = client.execute(node, &key(write.called), &Input::Get(Consistency::Linearizable)).await;
@@ -58,8 +61,9 @@ pub(super) async fn cut_all_power(cluster: &mut Cluster) -> anyhow::Result<Losse
 
 /// Writes new keys sequentially for a while. Returns immediately after the last acknowledgement.
 async fn write(cluster: &Cluster, started: Instant) -> Vec<AcknowledgedWrite> {
-    let (mut client, node, until) =
-        (Client::default(), cluster.endpoints()[0].1, started.elapsed() + WRITE_DURATION);
+    let mut client = Client::default();
+    let node = cluster.endpoints()[0].1;
+    let until = started.elapsed() + WRITE_DURATION;
     let mut writes: Vec<AcknowledgedWrite> = Vec::new();
     while writes.last().is_none_or(|last| last.acknowledged_at < until) {
         let called = started.elapsed();

@@ -139,7 +139,8 @@ mod tests {
     fn regressions(shown: &[(u64, u64, Option<u64>)]) -> usize {
         let mut votes = Votes::default();
         for &(node, term, leader) in shown {
-            let (voters, learners) = (vec![], vec![]);
+            let voters = vec![];
+            let learners = vec![];
             votes.observe(
                 node,
                 &GroupSummary {

@@ -72,7 +72,9 @@ impl Plan {
 
     async fn run_on(&self, cluster: &mut Cluster, out: &mut impl Write) -> anyhow::Result<()> {
         let writers = Writers::start(&cluster.all_endpoints_for(Protocol::Resp));
-        let (started, mut peak, mut samples) = (Instant::now(), vec![0; NODES as usize], Vec::new());
+        let started = Instant::now();
+        let mut peak = vec![0; NODES as usize];
+        let mut samples = Vec::new();
         while started.elapsed() < self.duration {
             sleep(SAMPLE_EVERY).await;
             let mut resident = Vec::new();

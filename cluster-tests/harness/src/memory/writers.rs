@@ -114,7 +114,8 @@ async fn write_pipeline(
     text: &[u8],
     written: &mut WrittenValues,
 ) -> io::Result<()> {
-    let (mut sizes, mut commands) = (Vec::new(), Vec::new());
+    let mut sizes = Vec::new();
+    let mut commands = Vec::new();
     while sizes.len() < PIPELINE_COMMANDS_MAX && commands.len() < PIPELINE_BYTES {
         let size = random.random_range(VALUE_BYTES.0.ln()..VALUE_BYTES.1.ln()).exp() as usize;
         let key = format!("{:016x}", random.next_u64());

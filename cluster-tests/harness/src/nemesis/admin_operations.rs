@@ -55,7 +55,8 @@ impl Job {
     async fn execute(&self) -> String {
         for &(id, node) in &self.endpoints {
             let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::vote(node, self.group)).await else { continue };
-            let (voters, learners) = (view.summary.voters, view.summary.learners);
+            let voters = view.summary.voters;
+            let learners = view.summary.learners;
             let Some((method, path, body)) = self.choose(&voters, &learners) else {
                 return "nothing to change".to_owned();
             };
@@ -101,8 +102,8 @@ impl Job {
                 pick(voters).map(|node| (Method::PUT, format!("{group}/leader"), json!({ "node": node })))
             }
             Kind::Slots => {
-                let (one, other) =
-                    (self.random_bits % u64::from(SLOTS), (self.random_bits >> 32) % u64::from(SLOTS));
+                let one = self.random_bits % u64::from(SLOTS);
+                let other = (self.random_bits >> 32) % u64::from(SLOTS);
                 let body = json!({ "first": one.min(other), "last": one.max(other), "to": self.group });
                 Some((Method::POST, format!("/v1/cluster/slots?wait={CHANGE_WAIT}"), body))
             }

@@ -120,7 +120,8 @@ pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Resu
 /// The command that runs a round's plan again.
 pub fn command(plan: &Plan, options: &NemesisOptions) -> String {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| kind.name()).collect();
-    let (seed, seconds) = (plan.seed, plan.duration.as_secs());
+    let seed = plan.seed;
+    let seconds = plan.duration.as_secs();
     format!(
         "cargo run --release -p cluster-tests -- nemesis --rounds 1 --seed {seed} --seconds {seconds} --nodes {} --faults {}",
         plan.nodes,

@@ -47,7 +47,8 @@ impl NearReader {
         let client =
             Client::from_parts(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(RESPONSE_TIMEOUT);
         let options = NearCacheOptions { max_age: AGE_MAX, ..NearCacheOptions::default() };
-        let (node, cache) = (nodes[index].0, NearCache::new(client, options));
+        let node = nodes[index].0;
+        let cache = NearCache::new(client, options);
         let client = FIRST_CLIENT + node;
         let random = StdRng::seed_from_u64(seed ^ client.wrapping_mul(SEED_STEP));
         Self { client, node, keys, random, epoch, cache }

@@ -48,7 +48,8 @@ impl Injector<'_> {
         }
         self.leaving.insert(id);
         self.removal_rejected = Arc::default();
-        let (node, events) = (self.cluster.http(via)?, self.events.clone());
+        let node = self.cluster.http(via)?;
+        let events = self.events.clone();
         let refusals = self.removal_rejected.clone();
         self.jobs.spawn(async move {
             let (refused, description) = admin_operations::remove_node(node, id).await;

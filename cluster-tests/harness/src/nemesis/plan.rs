@@ -265,7 +265,8 @@ mod tests {
         let all = Kind::value_variants();
         assert_eq!(Plan::generate(5, MINUTE, all, None), Plan::generate(5, MINUTE, all, None));
         let mut seen = BTreeSet::new();
-        let (mut counts, mut protocols) = (BTreeSet::new(), BTreeSet::new());
+        let mut counts = BTreeSet::new();
+        let mut protocols = BTreeSet::new();
         for seed in 0..50 {
             let plan = Plan::generate(seed, MINUTE, all, None);
             assert!(plan.faults.iter().all(|fault| plan.kinds.contains(&fault.kind) && fault.at < MINUTE));

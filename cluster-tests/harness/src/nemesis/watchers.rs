@@ -141,7 +141,9 @@ impl Watcher {
 
     fn apply_event(&mut self, event: &str) -> anyhow::Result<()> {
         let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("incomplete event");
-        let (name, id, data) = (field("event: ")?, field("id: ")?, field("data: ")?);
+        let name = field("event: ")?;
+        let id = field("id: ")?;
+        let data = field("data: ")?;
         let data: Value = serde_json::from_str(data)?;
         self.last = id.to_owned();
         if matches!(name, "reset" | "invalidate") {
@@ -149,7 +151,8 @@ impl Watcher {
         }
         let Some(key) = data["key"].as_str().map(str::to_owned) else { return Ok(()) };
         let now = KnownKey::of(&data).context("no version")?;
-        let (version, known) = (now.version, self.copy.get(&key).map(|known| known.version));
+        let version = now.version;
+        let known = self.copy.get(&key).map(|known| known.version);
         if name == "put" {
             let before = self.received.insert(key.clone(), version);
             ensure!(before < Some(version), "received {key} at version {version} after {before:?}");
@@ -164,7 +167,8 @@ impl Watcher {
 
     /// Describes how the copy differs from the store. Empty if they match.
     fn differs_from(&self, stored: &BTreeMap<String, KnownKey>) -> String {
-        let (now, version) = (Instant::now(), |known: Option<&KnownKey>| known.map(|known| known.version));
+        let now = Instant::now();
+        let version = |known: Option<&KnownKey>| known.map(|known| known.version);
         let is_expired = |known: &KnownKey| known.deadline.is_some_and(|ends| ends <= now);
         let keys = self.copy.iter().chain(stored).filter(|(_, known)| !is_expired(known)).map(|(key, _)| key);
         let differing = keys.filter(|key| version(self.copy.get(*key)) != version(stored.get(*key)));
@@ -181,7 +185,8 @@ impl Watcher {
 
     /// Returns the keys in the store.
     async fn stored(&mut self) -> Option<BTreeMap<String, KnownKey>> {
-        let (mut all, mut cursor) = (BTreeMap::new(), String::new());
+        let mut all = BTreeMap::new();
+        let mut cursor = String::new();
         loop {
             let text = self.get(&format!("/v1/kv/default?limit=1000{cursor}")).await?;
             let page: Value = serde_json::from_str(&text).ok()?;

@@ -157,7 +157,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn fates(conditions: Conditions, count: usize) -> Vec<Delivery> {
-        let (mut flow, mut random) = (Flow::default(), StdRng::seed_from_u64(1));
+        let mut flow = Flow::default();
+        let mut random = StdRng::seed_from_u64(1);
         (0..count).map(|_| conditions.pass(&mut flow, SECOND, 1000, &mut random)).collect()
     }
 
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn delays_stay_in_range_and_some_packets_are_reordered() {
-        let (delay, jitter) = (Duration::from_millis(5), Duration::from_millis(3));
+        let delay = Duration::from_millis(5);
+        let jitter = Duration::from_millis(3);
         let slow = Conditions { delay, jitter, reorder: 0.1, ..Conditions::default() };
         let mut overtaken = 0;
         for fate in fates(slow, 1000) {

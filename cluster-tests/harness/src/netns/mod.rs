@@ -80,7 +80,8 @@ impl Network {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         cleanup::leftovers()?;
         let number = COUNT.fetch_add(1, Ordering::Relaxed) % NETWORKS_MAX;
-        let (switch, subnet) = (Switch::start(seed, last_byte)?, subnet(number)?);
+        let switch = Switch::start(seed, last_byte)?;
+        let subnet = subnet(number)?;
         let network = Self { switch, number, subnet, nodes: BTreeSet::new() };
         let device = network.device(CLIENTS);
         network.switch.attach(CLIENTS, &device)?;
@@ -92,7 +93,8 @@ impl Network {
 
     /// Creates a node's namespace.
     pub fn add(&mut self, node: u64) -> anyhow::Result<()> {
-        let (name, device) = (self.name(node), self.device(node));
+        let name = self.name(node);
+        let device = self.device(node);
         shell::run("ip", &["netns", "add", &name], "")?;
         self.nodes.insert(node);
         self.switch.attach(node, &device)?;

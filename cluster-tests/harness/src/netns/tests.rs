@@ -124,7 +124,8 @@ fn reset_closes_senders_connection() {
 #[ignore = "needs root, /dev/net/tun and ip"]
 fn dropping_network_removes_namespaces_and_devices() {
     let echo = Echo::start();
-    let (name, device) = (echo.network.name(NODE), echo.network.device(CLIENTS));
+    let name = echo.network.name(NODE);
+    let device = echo.network.device(CLIENTS);
     let names = |list: String| list.lines().filter(|line| line.split(' ').next() == Some(&name)).count();
     assert_eq!(names(shell::run("ip", &["netns", "list"], "").unwrap()), 1);
     drop(echo);

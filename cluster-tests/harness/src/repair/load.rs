@@ -139,7 +139,9 @@ impl Shared {
 /// Runs until the load is over. It continues after an error, because the phases need its writes, and returns the first.
 async fn client(number: u64, port: SocketAddr, shared: Arc<Shared>) -> anyhow::Result<()> {
     let mut connection = Connection::connect(port).await?;
-    let (mut random, mut due, mut result) = (StdRng::seed_from_u64(number), None, Ok(()));
+    let mut random = StdRng::seed_from_u64(number);
+    let mut due = None;
+    let mut result = Ok(());
     while !shared.is_over.load(Ordering::Relaxed) {
         if shared.is_paced.load(Ordering::Relaxed) {
             let first = || Instant::now() + shared.period.mul_f64(number as f64 / CLIENTS as f64);

@@ -79,7 +79,8 @@ impl Plan {
         let victim = admin::leader(cluster, GROUP).await?;
         let mut ports = cluster.endpoints_for(Protocol::Resp);
         ports.retain(|(id, _)| *id != victim);
-        let (survivor, new) = (cluster.http(ports[0].0)?, cluster.provision()?);
+        let survivor = cluster.http(ports[0].0)?;
+        let new = cluster.provision()?;
         let disks = DiskMonitor::start(cluster.ids().into_iter().map(|id| cluster.data_dir(id)).collect());
         let load = Load::fill(ports.iter().map(|(_, port)| *port).collect(), self, out).await?;
         if self.measures {
@@ -104,8 +105,8 @@ impl Plan {
         }
         load.finish().await?;
 
-        let (resident_max, disk_max) =
-            (resident_max(self.memory_max), DISK_FACTOR * self.memory_max + DISK_OVERHEAD_BYTES);
+        let resident_max = resident_max(self.memory_max);
+        let disk_max = DISK_FACTOR * self.memory_max + DISK_OVERHEAD_BYTES;
         let disk_peak = disks.peak();
         writeln!(out, "resident memory: at most {} of {} MiB", resident_peak >> 20, resident_max >> 20)?;
         writeln!(out, "disk space: at most {} of {} MiB", disk_peak >> 20, disk_max >> 20)?;

@@ -20,7 +20,8 @@ use crate::process::{Launch, Process};
 pub(super) async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let [primary_dir, replica_dir] = ["primary", "replica"].map(|name| dir.path().join(name));
-    let (primary, replica) = (ports::free()?, ports::free()?);
+    let primary = ports::free()?;
+    let replica = ports::free()?;
     let server = start(plan, &primary_dir, primary, None)?;
     let start_replica = || start(plan, &replica_dir, replica, Some(primary));
     let mut follower = start_replica()?;

@@ -169,7 +169,8 @@ pub fn throughput(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
     }
     for point in points {
         let mut below = 0.0;
-        let (x, width) = (axis.x(point.t_s as f64), axis.x(axis.point_s) - LEFT);
+        let x = axis.x(point.t_s as f64);
+        let width = axis.x(axis.point_s) - LEFT;
         for (class, rate) in [("ok", point.ok), ("fail", point.fail), ("unknown", point.unknown)] {
             if rate > 0.0 {
                 let top = y(below + rate);

@@ -108,7 +108,8 @@ impl Workload {
 
     fn spawn(self, shared: Shared) -> RunningWorkload {
         let shared = Arc::new(Shared { http_timeout: self.http_timeout, ..shared });
-        let (seed, first_key) = (self.seed, self.first_key);
+        let seed = self.seed;
+        let first_key = self.first_key;
         let mut clients = JoinSet::new();
         clients.spawn(clients::run(self, shared.clone()));
         RunningWorkload { shared, clients, seed, first_key }

@@ -56,7 +56,8 @@ impl Sampler {
 
     /// A log-uniform sample between two positive bounds.
     pub(super) fn log_between(&mut self, low: u64, high: u64) -> u64 {
-        let (low, high) = ((low as f64).ln(), (high as f64).ln());
+        let low = (low as f64).ln();
+        let high = (high as f64).ln();
         self.random.random_range(low..=high).exp().round() as u64
     }
 
@@ -93,7 +94,8 @@ impl Sampler {
 
     /// One of `count` keys of a kind. The set of keys changes over time.
     pub(super) fn key(&mut self, kind: Kind, count: u64) -> String {
-        let (window, number) = (self.now_ns / WINDOW.as_nanos() as u64, self.below(count));
+        let window = self.now_ns / WINDOW.as_nanos() as u64;
+        let number = self.below(count);
         format!("{}-{}.{window}.{number}", kind.prefix(), self.first_key)
     }
 

@@ -191,7 +191,9 @@ async fn a_seed_gives_a_client_the_same_choices() {
         let history = running.finish(&nodes, 0).await.unwrap();
         history.into_iter().take(80).map(|op| (op.key, op.input)).collect()
     };
-    let (one, same, other) = (first(7).await, first(7).await, first(8).await);
+    let one = first(7).await;
+    let same = first(7).await;
+    let other = first(8).await;
     assert_eq!(one, same);
     assert_ne!(one, other);
 }

@@ -44,7 +44,8 @@ impl Nemesis {
     /// Requests a migration of random slots to a random group through node `number`.
     pub(super) fn move_slots(&mut self, cluster: &mut Cluster, number: u64) {
         let to = self.random.random_range(1..=cluster.plan.groups);
-        let (one, other) = (self.random.random_range(0..SLOTS), self.random.random_range(0..SLOTS));
+        let one = self.random.random_range(0..SLOTS);
+        let other = self.random.random_range(0..SLOTS);
         let slots = (one.min(other), one.max(other));
         cluster.trace.event(format!("slots {slots:?} to group {to}"));
         let Some(machine) = cluster.machines.get(&number) else { return };

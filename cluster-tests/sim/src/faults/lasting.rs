@@ -53,7 +53,8 @@ impl Nemesis {
     }
 
     fn degrade_for_good(&mut self, cluster: &Cluster, all: &[u64], majority: &BTreeSet<u64>) {
-        let (mut good, one_way_max_ns) = (cluster.plan.link, cluster.plan.round_trip_supported_ns() / 2);
+        let mut good = cluster.plan.link;
+        let one_way_max_ns = cluster.plan.round_trip_supported_ns() / 2;
         if self.random.random_bool(0.5) {
             good.latency_ns = self.random.random_range(one_way_max_ns / 4..=one_way_max_ns);
             good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
@@ -81,7 +82,8 @@ impl Nemesis {
 
     /// Returns conditions for the two directions of a link. `None` keeps the current ones.
     fn lasting_fault(&mut self, good: Link) -> [Option<Link>; 2] {
-        let (cut, firewall) = (Link { cut: true, ..good }, Link { drops_connects: true, ..good });
+        let cut = Link { cut: true, ..good };
+        let firewall = Link { drops_connects: true, ..good };
         let slow = Link { latency_ns: self.random.random_range(SLOW_NS.0..=SLOW_NS.1), ..good };
         let links = match self.random.random_range(0..10) {
             0 => return [None; 2],

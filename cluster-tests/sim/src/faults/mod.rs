@@ -68,7 +68,8 @@ pub(crate) struct Nemesis {
 
 impl Nemesis {
     pub(crate) fn new(seed: Seed, dir: &Path) -> Self {
-        let (random, dir) = (seed.stream("faults"), dir.to_owned());
+        let random = seed.stream("faults");
+        let dir = dir.to_owned();
         Self {
             random,
             next_ns: 0,

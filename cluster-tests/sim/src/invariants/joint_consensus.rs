@@ -63,7 +63,9 @@ mod tests {
     #[test]
     fn quorums_intersect_for_single_and_joint_changes_only() {
         let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
-        let (old, one_more, other) = (set(&[1, 2, 3]), set(&[1, 2, 3, 4]), set(&[3, 4, 5]));
+        let old = set(&[1, 2, 3]);
+        let one_more = set(&[1, 2, 3, 4]);
+        let other = set(&[3, 4, 5]);
         let meet = |old: &[&BTreeSet<u64>], new: &[&BTreeSet<u64>]| {
             let owned = |config: &[&BTreeSet<u64>]| config.iter().map(|&set| set.clone()).collect::<Vec<_>>();
             quorums_intersect(&owned(old), &owned(new))

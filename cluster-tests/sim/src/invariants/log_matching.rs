@@ -18,7 +18,8 @@ impl Invariant for LogMatching {
     fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let entries: Vec<LogId> = replica.before_new.into_iter().chain(replica.new_entries.clone()).collect();
         for pair in entries.windows(2) {
-            let (first, second) = (pair[0], pair[1]);
+            let first = pair[0];
+            let second = pair[1];
             if second.index != first.index + 1 || second.by < first.by {
                 return Err(format!("{second:?} cannot follow {first:?}"));
             }

@@ -132,7 +132,8 @@ fn digests_must_match_at_equal_log_ids() {
 #[test]
 fn stored_vote_must_not_regress() {
     let vote = |stored_vote, used| Replica { stored_vote, vote: used, process: 2, ..replica() };
-    let (old, new) = ((by(1, 2), true), (by(2, 3), false));
+    let old = (by(1, 2), true);
+    let new = (by(2, 3), false);
     let newer = Replica { process: 1, ..vote(Some(new), new) };
     assert_eq!(violated(&[newer.clone(), vote(Some(old), new)]), Some("votes-kept"));
     assert_eq!(violated(&[newer.clone(), vote(Some(new), old)]), Some("votes-kept"));

@@ -19,7 +19,8 @@ impl Invariant for TimeAndVersions {
 
     fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let Some(applied) = replica.applied else { return Ok(()) };
-        let (group, now) = (replica.group, (replica.time_ms, replica.version));
+        let group = replica.group;
+        let now = (replica.time_ms, replica.version);
         let same = *self.at.entry((group, applied.index)).or_insert(now);
         if same != now {
             return Err(format!(

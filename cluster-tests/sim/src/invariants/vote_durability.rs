@@ -22,7 +22,8 @@ impl Invariant for VoteDurability {
         if replica.log_failed {
             return Ok(());
         }
-        let (group, node) = (replica.group, replica.node);
+        let group = replica.group;
+        let node = replica.node;
         let stored = self.stored.get(&(group, node)).copied();
         if replica.stored_vote < stored {
             return Err(format!("it had the vote {stored:?} on disk and has {:?} now", replica.stored_vote));

@@ -75,7 +75,8 @@ impl MutationTest {
         let search = search_seeds(self.first, seeds_max, self.jobs, |seed| {
             run_seed(Some(case.mutant), seed, &options)
         });
-        let (number, name) = (case.mutant.number(), case.mutant.name());
+        let number = case.mutant.number();
+        let name = case.mutant.name();
         Row { number, name, profile: case.profile.name(), search, seed_limit: Some(case.seed_limit) }
     }
 

@@ -121,7 +121,8 @@ impl State {
     /// Delivers what has arrived on one direction of a connection.
     fn deliver(&mut self, connection: u64, side: Side) {
         let Some(pipes) = self.connections.get_mut(&connection) else { return };
-        let (from, to) = (pipes[side].from, pipes[side].to);
+        let from = pipes[side].from;
+        let to = pipes[side].to;
         if self.links.get(from, to).cut || self.powered_off.contains(&to) {
             return;
         }

@@ -79,7 +79,8 @@ impl Connecting {
     pub(super) fn begin(network: &SimNetwork, from: u64, to: u64) -> Self {
         let mut state = network.lock();
         let state: &mut State = &mut state;
-        let (there, back) = (state.links.get(from, to), state.links.get(to, from));
+        let there = state.links.get(from, to);
+        let back = state.links.get(to, from);
         let delay_ns = there.delay_ns(&mut state.random) + back.delay_ns(&mut state.random);
         let number = state.number();
         let at_ns = state.now_ns + delay_ns;

@@ -102,8 +102,10 @@ fn cut_link_delays_only_its_direction() {
     let near = fixture.write(near, b"late");
     let far = fixture.write(far, b"free");
     fixture.advance(100);
-    let (near, far) = (taken(&near).unwrap().1, taken(&far).unwrap().1);
-    let (back, there) = (fixture.read(near), fixture.read(far));
+    let near = taken(&near).unwrap().1;
+    let far = taken(&far).unwrap().1;
+    let back = fixture.read(near);
+    let there = fixture.read(far);
     fixture.advance(100);
     assert_eq!(taken(&back).unwrap().0.unwrap(), b"free");
     assert!(taken(&there).is_none());
@@ -178,7 +180,8 @@ fn a_broken_connection_fails_at_both_ends() {
     let mut fixture = Fixture::new();
     let (near, far) = fixture.connected();
     assert!(fixture.network.reset_one(&mut Seed(1).stream("reset")));
-    let (near, far) = (fixture.read(near), fixture.write(far, b"x"));
+    let near = fixture.read(near);
+    let far = fixture.write(far, b"x");
     fixture.advance(2);
     assert!(taken(&near).unwrap().0.is_err() && taken(&far).unwrap().0.is_err());
 }
@@ -188,7 +191,8 @@ fn refusing_link_resets_connections_and_refuses_new_ones() {
     let mut fixture = Fixture::new();
     let (near, far) = fixture.connected();
     fixture.network.set_link(1, 2, Link { refuses: true, ..Link::default() });
-    let (near, far) = (fixture.read(near), fixture.read(far));
+    let near = fixture.read(near);
+    let far = fixture.read(far);
     let refused = fixture.spawn(fixture.network.connect(1, &address(2)));
     fixture.advance(5);
     assert!(taken(&near).unwrap().0.is_err() && taken(&far).unwrap().0.is_err());

@@ -152,7 +152,8 @@ pub(super) fn words(line: &str) -> Vec<String> {
 /// Returns the request for a script. It declares its keys, because a simulated script has no thread on which it could
 /// wait for another one.
 fn eval(calls: &[Command], is_read_only: bool, round: usize) -> Vec<String> {
-    let (mut keys, mut lua) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut lua = Vec::new();
     for arguments in calls.iter().flat_map(|call| call.requests(round)) {
         lua.push(format!("redis.call('{}')", arguments.join("','")));
         for argument in arguments {

@@ -134,7 +134,8 @@ impl LocalCopy {
 
     /// Returns the keys in use that are not cached.
     fn missing(&self, shared: &Shared) -> Vec<(usize, KeyId)> {
-        let (rounds, contents) = (shared.lock().active.clone(), self.contents.lock());
+        let rounds = shared.lock().active.clone();
+        let contents = self.contents.lock();
         let keys = rounds.flat_map(|round| (0..KEYS).map(move |key| (round, key)));
         keys.filter(|&(round, key)| !contents.values.contains_key(&key_name(round, key))).collect()
     }
@@ -167,7 +168,8 @@ impl LocalCopy {
     }
 
     async fn follow_feed(&self, server: &Server, shared: &Shared) -> Option<()> {
-        let (client, after) = (server.http_client(), self.contents.lock().cursor.clone());
+        let client = server.http_client();
+        let after = self.contents.lock().cursor.clone();
         let mut changes =
             client.changes(WatchOptions { prefix: PREFIX.to_owned(), after, ..WatchOptions::default() });
         loop {

@@ -32,7 +32,8 @@ pub(super) async fn subscribe(server: Server, shared: Shared) -> Option<()> {
 
 /// Describes a message that was invented, repeated, reordered or missed. A crash may lose messages with its node.
 pub(super) fn anomaly(state: &Records, has_crashed: bool) -> Option<String> {
-    let (mut published, mut publishers) = (Vec::new(), 0..);
+    let mut published = Vec::new();
+    let mut publishers = 0..;
     for history in &state.rounds {
         for calls in &history.connections {
             let connection = publishers.next()?;

@@ -100,7 +100,8 @@ impl<T: Send + 'static> Task<T> {
             cluster.machines.values().filter(|machine| !cluster.unreachable.contains(&machine.number));
         let servers: Vec<_> = reachable.filter_map(|machine| Some((machine, machine.redis()?))).collect();
         if let Some(&(machine, server)) = servers.choose(random) {
-            let (client, result) = (client(server.clone(), StdRng::from_rng(random)), result.clone());
+            let client = client(server.clone(), StdRng::from_rng(random));
+            let result = result.clone();
             machine.spawn(|_| async move {
                 let value = client.await;
                 *result.lock() = value;
@@ -293,7 +294,8 @@ impl RedisWorkload {
     /// Waits until the copies equal the store and the subscriber has its messages. The store is read repeatedly, because
     /// keys still expire, and a write without a reply may still take effect.
     fn await_copies(&mut self, run: &mut Run) -> Result<(), Violation> {
-        let (shared, rounds) = (self.shared.clone(), self.shared.lock().unchecked());
+        let shared = self.shared.clone();
+        let rounds = self.shared.lock().unchecked();
         let mut waited_ns = 0;
         loop {
             let stored: Vec<Vec<Value>> =
@@ -304,7 +306,8 @@ impl RedisWorkload {
                     async move { reads.await.into_iter().collect() }
                 })?;
             let pause_ns = waited_ns.clamp(2 * RETRY_NS, 2 * SECOND);
-            let (until_ns, mut lag) = (run.cluster.now_ns + pause_ns, None);
+            let until_ns = run.cluster.now_ns + pause_ns;
+            let mut lag = None;
             run.until("time passes", pause_ns, |cluster| {
                 self.reconnect(cluster);
                 lag = self.lag(cluster, rounds.clone(), &stored);

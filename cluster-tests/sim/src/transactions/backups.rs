@@ -57,7 +57,8 @@ impl Backups {
     pub(super) fn check(&self, history: &[Transaction]) -> Result<(), Violation> {
         for (call_ns, lists) in self.complete.lock().iter() {
             for transaction in history {
-                let (mut present, mut absent) = (0, 0);
+                let mut present = 0;
+                let mut absent = 0;
                 for operation in &transaction.operations {
                     match operation {
                         MicroOp::Append { key: name, element } => match lists.get(&key(name)) {
@@ -82,8 +83,9 @@ impl Backups {
 /// Returns the contents of a backup, or `None` if it has failed.
 pub(crate) async fn take_backup(node: &ClusterNode, timeout: Duration) -> Option<BTreeMap<Key, Entry>> {
     let mut backup = node.backups().start(None, Instant::now() + timeout).await.ok()?;
-    let (mut reader, mut pages, mut entries) =
-        (BackupReader::default(), PageReader::default(), BTreeMap::new());
+    let mut reader = BackupReader::default();
+    let mut pages = PageReader::default();
+    let mut entries = BTreeMap::new();
     while let Some(bytes) = backup.next().await {
         reader.push(&bytes);
         while let Some(frame) = reader.next_frame().ok()? {

@@ -86,7 +86,8 @@ impl TxnClient {
         let random = seed.split("transactions", id).stream("choices");
         let latching = seed.split("transactions", id).stream("latches");
         let pipelining = seed.split("transactions", id).stream("pipelines");
-        let (pause_ns, seen) = (plan.pause_ns, Vec::new());
+        let pause_ns = plan.pause_ns;
+        let seen = Vec::new();
         Self {
             id,
             random,

@@ -35,11 +35,13 @@ pub(crate) fn check_contention(run: &mut Run) -> Result<(), Violation> {
 fn contend(run: &mut Run, has_conditions: bool) -> Result<(), Violation> {
     let names: Vec<String> =
         ListNames::new(&run.cluster.plan).at(0).map(|list| format!("{list}-busy")).collect();
-    let (has_read, results) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+    let has_read = Arc::new(AtomicBool::new(false));
+    let results = Arc::new(Mutex::new(Vec::new()));
     let nodes = run.cluster.numbers(|machine| machine.node().is_some());
     for number in nodes.iter().cycle().take(WRITERS) {
-        let (keys, has_read, results) =
-            (names.iter().map(|name| key(name)).collect(), has_read.clone(), results.clone());
+        let keys = names.iter().map(|name| key(name)).collect();
+        let has_read = has_read.clone();
+        let results = results.clone();
         run.cluster.machines[number].spawn(|node| async move {
             let result = increment_until(&node, keys, has_conditions, &has_read).await;
             results.lock().push(result);

@@ -29,7 +29,8 @@ pub(crate) fn check_entry_count(run: &mut Run) -> Result<(), Violation> {
     run.until("the cluster is idle", 30 * SECOND, |cluster| cluster.quiet() && cluster.all_ready())?;
     let lists = ListNames::new(&run.cluster.plan);
     let appends = lists.at(0).map(|list| command(&(format!("{list}-counted"), Some(0))));
-    let (txn, before) = (Txn::new(Vec::new(), appends.collect()), log_entries(&run.cluster));
+    let txn = Txn::new(Vec::new(), appends.collect());
+    let before = log_entries(&run.cluster);
     let (sender, mut receiver) = oneshot::channel();
     run.cluster.machines[&1].spawn(|node| async move {
         let _ = sender.send(commit_repeatedly(&node, txn).await);
@@ -40,7 +41,8 @@ pub(crate) fn check_entry_count(run: &mut Run) -> Result<(), Violation> {
         result.is_some()
     })?;
     run.cluster.clients_active = true;
-    let (count, groups) = (log_entries(&run.cluster) - before, u64::from(run.cluster.plan.groups));
+    let count = log_entries(&run.cluster) - before;
+    let groups = u64::from(run.cluster.plan.groups);
     run.cluster.trace.event(format!("{count} entries for {COMMITS} commits"));
     if result == Some(Ok(())) && count <= (groups + 1) * COMMITS {
         return Ok(());

@@ -219,7 +219,8 @@ async fn delegated(
 }
 
 async fn copied(node: &ClusterNode, operations: &[ListOperation], deadline: Instant) -> TxnResult {
-    let (mut copies, mut commands) = (Vec::new(), Vec::new());
+    let mut copies = Vec::new();
+    let mut commands = Vec::new();
     for operation in operations {
         let (name, None) = operation else {
             commands.push(command(operation));

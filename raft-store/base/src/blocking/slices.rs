@@ -113,7 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn endless_jobs_delay_no_short_one_and_end_when_they_are_cancelled() {
-        let (mut endless, mut ends) = (Vec::new(), Vec::new());
+        let mut endless = Vec::new();
+        let mut ends = Vec::new();
         for _ in 0..3 * compute_threads() {
             let ((started_tx, started), (running, end)) = (oneshot::channel(), oneshot::channel::<()>());
             endless.push(tokio::spawn(compute_sliced(move || {

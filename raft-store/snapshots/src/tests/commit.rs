@@ -8,7 +8,8 @@ use super::*;
 fn a_committed_snapshot_outlives_a_crash() {
     for backend in TestBackend::both() {
         let store = backend.open();
-        let (empty, noise) = (Vec::new(), noise(SNAPSHOT_CHUNK_BYTES));
+        let empty = Vec::new();
+        let noise = noise(SNAPSHOT_CHUNK_BYTES);
         let contents: [&[u8]; 4] = [b"header", &empty, &noise, &[7; 100_000]];
         write_current(&store, 3, 10, &contents);
         let of_its_own = write_current(&store, 5, 10, &[&large(), b"last"]);

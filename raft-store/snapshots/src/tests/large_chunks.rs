@@ -9,7 +9,8 @@ use super::*;
 fn stored_as(chunk: &[u8], kept: impl Fn(u32) -> bool) -> StoredSnapshot {
     let faulty = FaultySnapshots::default();
     let snapshot = write_current(&TestBackend::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
-    let (volume, sealed) = (snapshot.volume.as_ref().unwrap().number(), snapshot.read_raw(0).unwrap());
+    let volume = snapshot.volume.as_ref().unwrap().number();
+    let sealed = snapshot.read_raw(0).unwrap();
     let durable = &mut faulty.0.lock().durable;
     durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
     for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).filter(|(piece, _)| kept(*piece)) {
@@ -20,7 +21,8 @@ fn stored_as(chunk: &[u8], kept: impl Fn(u32) -> bool) -> StoredSnapshot {
 
 /// Returns a chunk whose frame has exactly so many bytes.
 fn chunk_of_frame(frame_bytes: usize) -> Vec<u8> {
-    let (id, all) = (SnapshotId { group: 1, sequence: 1 }, noise(frame_bytes));
+    let id = SnapshotId { group: 1, sequence: 1 };
+    let all = noise(frame_bytes);
     let sealed_bytes = |len: usize| frame::StoreFrame::compress(id, 0, &all[..len]).encode().len();
     let near = 2 * frame_bytes - sealed_bytes(frame_bytes);
     all[..(near..frame_bytes).find(|len| sealed_bytes(*len) == frame_bytes).unwrap()].to_vec()

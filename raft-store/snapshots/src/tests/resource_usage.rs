@@ -33,7 +33,8 @@ fn incompressible_chunks_have_little_overhead() {
 #[test]
 fn disk_usage_stays_bounded_across_many_snapshots() {
     let setting = |name, default| std::env::var(name).ok().map_or(default, |text| text.parse().unwrap());
-    let (rounds, mib) = (setting("QUORATE_SOAK_ROUNDS", 6), setting("QUORATE_SOAK_MIB", 12));
+    let rounds = setting("QUORATE_SOAK_ROUNDS", 6);
+    let mib = setting("QUORATE_SOAK_MIB", 12);
     let (_backend, store) = open();
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
     let mut largest = 0;
@@ -43,7 +44,8 @@ fn disk_usage_stays_bounded_across_many_snapshots() {
         largest = largest.max(snapshot.bytes());
         drop(snapshot);
         store.sweep().unwrap();
-        let (disk, limit) = (store.disk_bytes().unwrap(), largest * 3 / 2 + (5 << 20));
+        let disk = store.disk_bytes().unwrap();
+        let limit = largest * 3 / 2 + (5 << 20);
         assert!(disk <= limit, "round {round}: {disk} bytes on disk, where {largest} are stored");
     }
 }

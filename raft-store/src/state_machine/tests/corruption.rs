@@ -52,7 +52,8 @@ async fn a_snapshot_that_would_not_load_never_becomes_current() {
     apply(&mut machine, [set(1)]).await.unwrap();
     let valid = build(&mut machine).await;
     let content = Content::Collection(quorate_state::collection::CollectionKind::Set.empty());
-    let (expiry, condition) = (Expiry::Never, Condition::None);
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     let mut packer = BatchBuilder::new();
     packer.push(&Command::Set(Set { key: key(3), value: Bytes::new(), content, expiry, condition }));
     let invalid = RaftEntry { log_id: log_id(2), payload: Payload::Normal(packer.finish(2000, 2)) };

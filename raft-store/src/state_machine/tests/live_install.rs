@@ -33,7 +33,8 @@ fn get(machine: &GroupStateMachine, name: u64) -> Lookup {
 #[tokio::test]
 async fn old_state_is_dropped_before_the_new_one_loads() {
     let ((_source_dir, source), (_dir, own)) = (store(), store());
-    let (mut leader, mut follower) = (replica(&source, 9).await, replica(&own, 5).await);
+    let mut leader = replica(&source, 9).await;
+    let mut follower = replica(&own, 5).await;
     let snapshot = receive_snapshot(&mut leader, &own).await;
     let install = follower.begin_live_install(&snapshot).unwrap().unwrap();
     assert_eq!((get(&follower, 4), follower.last_applied()), (Lookup::NotOwner, None));
@@ -53,7 +54,8 @@ async fn old_state_is_dropped_before_the_new_one_loads() {
 #[tokio::test]
 async fn entries_that_the_new_state_contains_are_skipped() {
     let ((_source_dir, source), (_dir, own)) = (store(), store());
-    let (mut leader, mut follower) = (replica(&source, 9).await, replica(&own, 5).await);
+    let mut leader = replica(&source, 9).await;
+    let mut follower = replica(&own, 5).await;
     let install = follower.begin_live_install(&receive_snapshot(&mut leader, &own).await).unwrap().unwrap();
     let (applied, finished) = tokio::join!(apply(&mut follower, (6..8).map(set)), async {
         tokio::task::yield_now().await;
@@ -71,7 +73,8 @@ async fn entries_that_the_new_state_contains_are_skipped() {
 #[tokio::test]
 async fn apply_fails_after_failed_install_until_one_succeeds() {
     let ((_source_dir, source), (_dir, own)) = (store(), store());
-    let (mut leader, mut follower) = (replica(&source, 9).await, replica(&own, 5).await);
+    let mut leader = replica(&source, 9).await;
+    let mut follower = replica(&own, 5).await;
     let mut writer = own.begin(GROUP).unwrap();
     writer.put(b"no chunk of a map").unwrap();
     let bad = writer.finish(build(&mut leader).await.snapshot.metadata().clone()).unwrap();
@@ -92,7 +95,8 @@ async fn apply_fails_after_failed_install_until_one_succeeds() {
 #[tokio::test]
 async fn state_is_not_dropped_for_an_older_snapshot() {
     let ((_source_dir, source), (_dir, own)) = (store(), store());
-    let (mut leader, mut follower) = (replica(&source, 5).await, replica(&own, 5).await);
+    let mut leader = replica(&source, 5).await;
+    let mut follower = replica(&own, 5).await;
     let snapshot = receive_snapshot(&mut leader, &own).await;
     assert!(follower.begin_live_install(&snapshot).unwrap().is_none());
     assert_eq!(state(&follower), state(&leader));

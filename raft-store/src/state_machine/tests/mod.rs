@@ -42,7 +42,8 @@ fn set(index: u64) -> RaftEntry {
     let mut packer = BatchBuilder::new();
     for key in [key(index), key(index % 3)] {
         let value = Bytes::from(format!("value {index}"));
-        let (content, expiry) = (Content::Octets, Expiry::AfterMs(50_000));
+        let content = Content::Octets;
+        let expiry = Expiry::AfterMs(50_000);
         packer.push(&Command::Set(Set { key, value, content, expiry, condition: Condition::None }));
     }
     RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index * 1000, index)) }
@@ -260,7 +261,8 @@ async fn apply_yields_after_each_slow_entry() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     let long = |index| {
-        let (mut packer, delete) = (BatchBuilder::new(), Delete { key: key(1), condition: Condition::None });
+        let mut packer = BatchBuilder::new();
+        let delete = Delete { key: key(1), condition: Condition::None };
         (0..LONG_ENTRY_COMMANDS).for_each(|_| packer.push(&Command::Delete(delete.clone())));
         RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
     };

@@ -9,7 +9,8 @@ async fn a_received_snapshot_lost_before_its_install_is_written_again() {
     let mut leader = replica(&source, 50).await;
 
     let (dir, own) = store();
-    let (mut follower, mut other) = (replica(&own, 1).await, machine(&own));
+    let mut follower = replica(&own, 1).await;
+    let mut other = machine(&own);
     apply(&mut other, [blank(1)]).await.unwrap();
     let received = to_group_snapshot(receive_snapshot(&mut leader, &own).await).unwrap();
     follower.begin_live_install(&received.snapshot).unwrap().unwrap().finish().unwrap();

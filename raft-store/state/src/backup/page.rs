@@ -95,7 +95,9 @@ impl PageWriter {
         known: impl Fn(Slot) -> u64,
         is_hot: impl Fn(Position) -> bool,
     ) -> u64 {
-        let (mut unchanged, mut keys, mut scratch) = (Vec::new(), 0, BytesMut::new());
+        let mut unchanged = Vec::new();
+        let mut keys = 0;
+        let mut scratch = BytesMut::new();
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let mut before = from;
         self.next = None;
@@ -274,7 +276,8 @@ pub fn count_keys(page: &[u8]) -> Result<u64, DecodeError> {
 
 fn decode(page: &[u8]) -> Result<Vec<PageRecord>, DecodeError> {
     let uncompressed = decompress(page).ok_or(DecodeError::Invalid("compressed page"))?;
-    let (mut input, mut records) = (Decoder::new(uncompressed), Vec::new());
+    let mut input = Decoder::new(uncompressed);
+    let mut records = Vec::new();
     while input.remaining() > 0 {
         records.push(match input.u8()? {
             tag @ (KEY | HOT_KEY) => {

@@ -81,7 +81,8 @@ pub(super) fn parse_index_range(first: &[u8], last: &[u8], len: usize) -> Result
     let resolve = |argument| {
         integer(argument).map(|at| if at < 0 { at.saturating_add_unsigned(len as u64) } else { at })
     };
-    let (first, last) = (resolve(first)?.max(0) as usize, resolve(last)?);
+    let first = resolve(first)?.max(0) as usize;
+    let last = resolve(last)?;
     let end = usize::try_from(last).map_or(0, |last| last.saturating_add(1).min(len));
     Ok(if first < end { first..end } else { 0..0 })
 }

@@ -192,7 +192,8 @@ impl Dict {
         sorted.sort_unstable();
         let groups = || sorted.chunk_by(|one, next| one.0 == next.0);
         let targets: Vec<SortKey<'a>> = groups().map(|group| group[0].0).collect();
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         for (group, found) in groups().zip(self.find_all(&targets)) {
             let (Ok((at, _)) | Err(at)) = found;
             let old = found.ok().map(|(_, item)| decode_item(item).1);
@@ -244,7 +245,8 @@ impl Dict {
         let Ok(cursor) = u32::try_from(cursor) else { return (0, Vec::new()) };
         // The empty name precedes all others with the same hash.
         let (Ok((start, _)) | Err(start)) = self.find_hashed((cursor, &[]));
-        let (mut page, mut last) = (Vec::new(), None);
+        let mut page = Vec::new();
+        let mut last = None;
         for (name, value) in self.items.iter_from(start).map(decode_item) {
             let hash = hash(name);
             if page.len() >= count && last != Some(hash) {
@@ -362,7 +364,8 @@ mod tests {
             let all: BTreeMap<_, _> = dict.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
             prop_assert_eq!(all.len(), dict.len());
             prop_assert_eq!(&all, &model);
-            let (mut seen, mut cursor) = (Vec::new(), 0);
+            let mut seen = Vec::new();
+            let mut cursor = 0;
             loop {
                 let (next, page) = dict.scan(cursor, 10);
                 seen.extend(page.into_iter().map(|(name, _)| name.to_vec()));
@@ -379,7 +382,8 @@ mod tests {
         fn bulk_updates_match_single_updates(
             steps in proptest::collection::vec((0..3_u8, proptest::collection::vec((any::<u8>(), 0..67_usize), 0..60)), 1..6)
         ) {
-            let (mut bulk, mut single) = (Dict::default(), Dict::default());
+            let mut bulk = Dict::default();
+            let mut single = Dict::default();
             for (action, pairs) in steps {
                 let pairs: Vec<[Vec<u8>; 2]> = pairs.into_iter().map(|(name, len)| [vec![name], vec![7; len]]).collect();
                 let names: Vec<&[u8]> = pairs.iter().map(|[name, _]| &name[..]).collect();

@@ -47,7 +47,8 @@ impl GeoPosition {
     /// If they are not valid coordinates, or lie within 4.95° of a pole.
     pub fn parse(longitude: &[u8], latitude: &[u8]) -> Result<Self, Rejection> {
         let coordinate = |text| double(text).ok_or(Rejection::NotAFloat);
-        let (longitude, latitude) = (coordinate(longitude)?, coordinate(latitude)?);
+        let longitude = coordinate(longitude)?;
+        let latitude = coordinate(latitude)?;
         if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
             let message = format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
             return Err(Rejection::InvalidArgument(message.into()));
@@ -66,7 +67,8 @@ impl GeoPosition {
             let cells = f64::from(1 << STEPS);
             ((degrees + max) / (2.0 * max) * cells).clamp(0.0, cells - 1.0) as u64
         };
-        let (east, north) = (index(self.longitude, LONGITUDE_MAX), index(self.latitude, latitude_max));
+        let east = index(self.longitude, LONGITUDE_MAX);
+        let north = index(self.latitude, latitude_max);
         (0..STEPS).map(|bit| (north >> bit & 1) << (2 * bit) | (east >> bit & 1) << (2 * bit + 1)).sum()
     }
 
@@ -81,7 +83,8 @@ impl GeoPosition {
 
     /// Returns the great-circle distance in metres (haversine formula).
     fn distance_to(self, other: Self) -> f64 {
-        let (north, other_north) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let north = self.latitude.to_radians();
+        let other_north = other.latitude.to_radians();
         let sin_longitude = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if sin_longitude == 0.0 {
             return EARTH_RADIUS_M * (other_north - north).abs();
@@ -338,8 +341,8 @@ impl GeoQuery {
                 Ok(after)
             }
             [width, height, unit, after @ ..] if is_keyword(option, "bybox") && !is_circle => {
-                let (width, height) =
-                    (length(width, "need numeric width")?, length(height, "need numeric height")?);
+                let width = length(width, "need numeric width")?;
+                let height = length(height, "need numeric height")?;
                 if width < 0.0 || height < 0.0 {
                     return Err(redis_error("height or width cannot be negative"));
                 }

@@ -65,7 +65,8 @@ fn hdel(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult
 
 fn hincrby(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
-    let (by, value) = (integer(by)?, hash.get(field).map_or(Some(0), parse_integer));
+    let by = integer(by)?;
+    let value = hash.get(field).map_or(Some(0), parse_integer);
     let value = value.ok_or_else(|| redis_error("hash value is not an integer"))?;
     let sum = value.checked_add(by).ok_or(Rejection::Overflow)?;
     hash.fields.insert(field, sum.to_string().as_bytes());

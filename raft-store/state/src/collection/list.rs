@@ -125,7 +125,9 @@ fn positions(
     ranks: Range<usize>,
     budget: &mut ReplyBudget,
 ) -> Vec<usize> {
-    let (mut found, mut matches, mut work_bytes) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut matches = 0;
+    let mut work_bytes = 0;
     let visit = |(other, at): (&[u8], usize)| {
         work_bytes += ELEMENT_WORK_BYTES + other.len().min(element.len());
         if other == element {
@@ -203,7 +205,9 @@ fn select_range(collection: &Collection, arguments: &[Bytes]) -> Option<Selectio
 fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (element, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, rest) = options.as_chunks::<2>();
-    let (mut rank, mut count, mut len_max) = (1, None, usize::MAX);
+    let mut rank = 1;
+    let mut count = None;
+    let mut len_max = usize::MAX;
     for [option, number] in pairs {
         let size = |message| positive(number).map_err(|_| redis_error(message));
         match option {

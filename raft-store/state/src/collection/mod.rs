@@ -166,7 +166,8 @@ impl Collection {
 
     /// Executes commands on a copy, as [`ValuePart::DryRun`](crate::map::ValuePart::DryRun) describes.
     pub(crate) fn dry_run(&self, calls: &[CollectionCall]) -> Option<Bytes> {
-        let (mut copy, mut budget) = (self.clone(), ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX));
+        let mut copy = self.clone();
+        let mut budget = ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX);
         let mut last = None;
         for call in calls {
             // The caller has its own clock.

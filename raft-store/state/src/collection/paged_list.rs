@@ -177,7 +177,8 @@ impl PagedList {
 
     /// Replaces the items in `range` with `added`.
     pub fn splice(&mut self, range: Range<usize>, mut added: &[&[u8]]) {
-        let (mut start, mut remaining) = (range.start, range.len());
+        let mut start = range.start;
+        let mut remaining = range.len();
         while remaining > 0 || !added.is_empty() {
             let position = self.position(start);
             remaining -= if added.is_empty() && self.covers_page(position, remaining) {
@@ -307,7 +308,8 @@ impl PagedList {
     }
 
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (count, bytes) = (input.varint()?, input.bytes()?);
+        let count = input.varint()?;
+        let bytes = input.bytes()?;
         let mut rest = &bytes[..];
         for _ in 0..count {
             rest = split_item(rest).ok_or(DecodeError::Invalid("collection items"))?.1;
@@ -506,7 +508,10 @@ fn split_evenly(bytes: &[u8]) -> Vec<ItemPage> {
 
 /// Splits packed items into pages of at most `max` bytes. A longer item gets its own page.
 fn split_into_pages(bytes: &[u8], max: usize) -> Vec<ItemPage> {
-    let (mut pages, mut start, mut end, mut count) = (Vec::new(), 0, 0, 0);
+    let mut pages = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
+    let mut count = 0;
     while let Some((_, rest)) = split_item(&bytes[end..]) {
         let next = bytes.len() - rest.len();
         if next - start > max && count > 0 {
@@ -525,7 +530,8 @@ fn split_into_pages(bytes: &[u8], max: usize) -> Vec<ItemPage> {
 fn merge_small_pages(pages: &mut Vec<ItemPage>, changed: Range<usize>) {
     let mut at = changed.end.min(pages.len().saturating_sub(1));
     while at > 0 && at >= changed.start {
-        let (left, right) = (&pages[at - 1], &pages[at]);
+        let left = &pages[at - 1];
+        let right = &pages[at];
         if left.bytes.len() + right.bytes.len() <= PAGE_BYTES_MAX / 2 {
             let both = [&left.bytes[..], &right.bytes].concat();
             let joined = ItemPage::new(&both, left.count + right.count);
@@ -554,7 +560,8 @@ pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let (mut len, mut shift) = (0_usize, 0);
+    let mut len = 0_usize;
+    let mut shift = 0;
     for (at, byte) in bytes.iter().enumerate() {
         len |= usize::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
@@ -601,7 +608,8 @@ mod tests {
         fn splice_matches_vec_model(
             changes in proptest::collection::vec((any::<usize>(), 0..9_usize, 0..6_usize, 0..50_usize), 1..200)
         ) {
-            let (mut items, mut model) = (PagedList::default(), Vec::<Vec<u8>>::new());
+            let mut items = PagedList::default();
+            let mut model = Vec::<Vec<u8>>::new();
             for (number, (at, removed, added, len)) in changes.into_iter().enumerate() {
                 let start = at % (model.len() + 1);
                 let range = start..(start + removed).min(model.len());
@@ -656,7 +664,8 @@ mod tests {
 
     #[test]
     fn pushing_at_either_end_leaves_full_pages() {
-        let (mut first, mut last) = (PagedList::default(), PagedList::default());
+        let mut first = PagedList::default();
+        let mut last = PagedList::default();
         for _ in 0..100 {
             first.insert(0, b"seven b");
             last.insert(last.len(), b"seven b");

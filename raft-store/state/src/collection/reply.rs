@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn every_reply_round_trips() {
-        let (one, two) = (CollectionReply::Int(-1), CollectionReply::Double(0.5));
+        let one = CollectionReply::Int(-1);
+        let two = CollectionReply::Double(0.5);
         let elements =
             || vec![CollectionReply::Null, CollectionReply::NullArray, CollectionReply::Bytes("x".into())];
         for reply in [

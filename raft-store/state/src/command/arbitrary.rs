@@ -204,7 +204,9 @@ fn slot_migration_step() -> impl Strategy<Value = Command> {
 fn copied_key() -> impl Strategy<Value = CopiedKey> {
     let entry = (stored(), option::of(0..2_200u64), 0..60u64);
     let entry = entry.prop_map(|((value, content), deadline, version)| {
-        let (len, created_ms, modified_ms) = (value.len() as u64, version * 20, version * 40);
+        let len = value.len() as u64;
+        let created_ms = version * 20;
+        let modified_ms = version * 40;
         Entry { value, len, content, version, deadline, created_ms, modified_ms }
     });
     (key(), option::of(entry), any::<bool>()).prop_map(|(key, entry, is_lock)| CopiedKey {

@@ -64,7 +64,8 @@ impl CommandKind for BitOp {
             map.budget.charge_work(len + REPLY_ELEMENT_OVERHEAD_BYTES)?;
             lens.push(len);
         }
-        let (key, condition) = (self.to.clone(), Condition::None);
+        let key = self.to.clone();
+        let condition = Condition::None;
         let len = lens.iter().copied().max().unwrap_or(0);
         if len == 0 {
             return Delete { key, condition }.apply(map);

@@ -44,7 +44,8 @@ impl BitField {
     /// Writes `number` into this bit field of `value`, which must be long enough.
     fn put(self, value: &mut [u8], number: i128) {
         for (shift, at) in self.positions().rev().enumerate() {
-            let (byte, mask) = (&mut value[at / 8], 0x80 >> (at % 8));
+            let byte = &mut value[at / 8];
+            let mask = 0x80 >> (at % 8);
             *byte = if number >> shift & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
     }
@@ -227,7 +228,8 @@ mod tests {
 
     #[test]
     fn overflow_wraps_saturates_or_fails() {
-        let (signed, unsigned) = (field("i8", 0), field("u8", 0));
+        let signed = field("i8", 0);
+        let unsigned = field("u8", 0);
         let fit = |overflow: Overflow| {
             [(signed, 128), (signed, -129), (unsigned, 256), (unsigned, -1)]
                 .map(|(field, number)| overflow.fit(field, number))

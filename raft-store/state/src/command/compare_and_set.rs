@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn compressed_value_is_compared_by_its_original_bytes() {
-        let (mut map, long) = (TtlMap::owning_all(), "a".repeat(500));
+        let mut map = TtlMap::owning_all();
+        let long = "a".repeat(500);
         let only = ValueCondition { must_equal: false, ..equals("") };
         let write = Command::CompareAndSet(CompareAndSet { only, set: set(&long, Condition::None).into() });
         let compressed = write.with_compressed(&|_| Some(100)).unwrap();

@@ -173,7 +173,8 @@ fn uncompressed_content(first: u8, input: &mut Decoder) -> Result<Content, Decod
     if first != TAGGED {
         return Content::from_tag(first, || input.bytes());
     }
-    let (tags, tag) = (tags(input)?, input.u8()?);
+    let tags = tags(input)?;
+    let tag = input.u8()?;
     Ok(Content::from_tag(tag, || input.bytes())?.tagged(tags))
 }
 

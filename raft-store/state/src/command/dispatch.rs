@@ -234,7 +234,8 @@ impl Command {
     /// Returns a property of the command's keys, or `None` if it differs between them or there are none.
     #[inline]
     pub fn common<T: PartialEq + Copy>(&self, property: impl Fn(&Key) -> T) -> Option<T> {
-        let (mut first, mut is_common) = (None, true);
+        let mut first = None;
+        let mut is_common = true;
         self.for_each_key(|key| {
             let own = property(key);
             is_common &= *first.get_or_insert(own) == own;

@@ -92,7 +92,8 @@ impl CommandKind for Idempotent {
             return Err(Rejection::Locked);
         }
         if let Some(found) = map.admit(KeyLocation::of(&self.reply_key), Condition::None)? {
-            let (stored_len, reply) = (found.uncompressed_len() as usize, self.stored_reply(&found)?);
+            let stored_len = found.uncompressed_len() as usize;
+            let reply = self.stored_reply(&found)?;
             map.budget.charge(stored_len)?;
             return Ok(reply);
         }
@@ -148,7 +149,8 @@ mod tests {
     #[test]
     fn retry_gets_original_reply() {
         let mut map = TtlMap::owning_all();
-        let (value, content) = (Bytes::from_static(b"5"), Content::Octets);
+        let value = Bytes::from_static(b"5");
+        let content = Content::Octets;
         let key = Key::new(0, b"k").unwrap();
         let set =
             Set { key: key.clone(), value, content, expiry: Expiry::AfterMs(50), condition: Condition::None };
@@ -167,7 +169,8 @@ mod tests {
 
     #[test]
     fn rejected_request_can_be_retried() {
-        let (mut map, request) = (TtlMap::owning_all(), idempotent(7, vec![incr(Condition::Present)]));
+        let mut map = TtlMap::owning_all();
+        let request = idempotent(7, vec![incr(Condition::Present)]);
         let refused = apply(&mut map, 1, &request);
         assert!(
             matches!(&refused, Reply::Branched { replies, .. } if matches!(replies[..], [Reply::Rejected(_)]))

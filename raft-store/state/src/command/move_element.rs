@@ -128,7 +128,9 @@ impl CommandCodec for MoveElement {
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (from, pop, to) = (key(input)?, CollectionCall::decode(input)?, key(input)?);
+        let from = key(input)?;
+        let pop = CollectionCall::decode(input)?;
+        let to = key(input)?;
         let push = CollectionCommand::find(&input.bytes()?);
         let push = push.ok_or(DecodeError::Invalid("collection command"))?;
         Ok(Self { from, pop, to, push: PushCommand(push) })

@@ -75,7 +75,8 @@ const HAS_REQUESTS: u8 = 2;
 /// Appends the proposals of a batch, which must be in the order of their commands. A repeated sender is omitted and numbers are stored as differences.
 pub(super) fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
     put_varint(out, proposals.len() as u64);
-    let (mut last_sender, mut end) = (None, 0);
+    let mut last_sender = None;
+    let mut end = 0;
     for TaggedProposal { tag, commands, request_starts } in proposals {
         let ProposalId { sender, sequence } = tag.id;
         let is_new_sender = last_sender.replace(sender) != Some(sender);
@@ -112,7 +113,8 @@ pub(super) fn proposals(
     };
     let count = input.count()?;
     let mut proposals = Vec::with_capacity(count.min(command_count));
-    let (mut sender, mut end) = (None, 0);
+    let mut sender = None;
+    let mut end = 0;
     for _ in 0..count {
         let flags = input.u8()?;
         if flags & !(HAS_SENDER | HAS_REQUESTS) != 0 {

@@ -37,8 +37,8 @@ impl ReadGroup {
 fn with_names(rejection: Rejection, stream: &OnCollection) -> Rejection {
     match (rejection, stream.call.arguments.first()) {
         (Rejection::InvalidState(text), Some(group)) if text == NO_GROUP => {
-            let (key, group) =
-                (String::from_utf8_lossy(stream.key.user_key()), String::from_utf8_lossy(group));
+            let key = String::from_utf8_lossy(stream.key.user_key());
+            let group = String::from_utf8_lossy(group);
             let text = format!(
                 "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
             );

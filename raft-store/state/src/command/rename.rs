@@ -34,14 +34,16 @@ impl CommandKind for Rename {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let (from, to) = (KeyLocation::of(&self.from), KeyLocation::of(&self.to));
+        let from = KeyLocation::of(&self.from);
+        let to = KeyLocation::of(&self.to);
         let replaced = map.admit(to, Condition::None)?.is_some();
         let entry = map.admit(from, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
         if self.if_absent && replaced {
             return Err(Rejection::ConditionNotMet);
         }
         if self.from == self.to {
-            let (version, len) = (entry.version, entry.len);
+            let version = entry.version;
+            let len = entry.len;
             let unchanged = Written { version, created: false, deadline: entry.deadline, value: None, len };
             return Ok(Reply::Written(unchanged));
         }

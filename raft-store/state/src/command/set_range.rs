@@ -104,7 +104,8 @@ impl CommandKind for SetBit {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
         let current = map.admit_string(at, Condition::None)?;
-        let (byte, mask) = (self.offset / 8, 0x80 >> (self.offset % 8));
+        let byte = self.offset / 8;
+        let mask = 0x80 >> (self.offset % 8);
         let before = uncompressed_value(current.as_ref())?;
         let old = usize::try_from(byte).ok().and_then(|byte| before.get(byte));
         let was = old.is_some_and(|old| old & mask != 0);

@@ -49,7 +49,8 @@ mod tests {
     #[test]
     fn skip_exceeds_all_lost_versions() {
         for version in [0, 7, STEP - 1, STEP, 5 * STEP + 9] {
-            let (lost, next) = (version + LOST_MAX - 1, SkipVersions::after(version));
+            let lost = version + LOST_MAX - 1;
+            let next = SkipVersions::after(version);
             assert!(SkipVersions::before(next) > lost, "{version}");
         }
     }

@@ -150,8 +150,8 @@ impl CommandKind for Store {
         let result = self.query.evaluate(&sources, &mut map.budget)?;
         let reply = CollectionReply::count(result.len());
         if !result.is_empty() {
-            let (content, deadline) =
-                (Content::Collection(result), map.keyspace.deadline(at, Expiry::Default, None));
+            let content = Content::Collection(result);
+            let deadline = map.keyspace.deadline(at, Expiry::Default, None);
             let change = Change::new(&content, RecordValue::NONE, replaced, deadline, map.time_ms());
             map.write(at, change)?;
         } else if replaced.is_some() {

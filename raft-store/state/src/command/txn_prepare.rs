@@ -60,7 +60,8 @@ impl Prepare {
     /// [`Rejection::OverBudget`] once they have used up the budget of a log entry.
     fn run_separately(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let mut replies = Vec::with_capacity(self.txn.commands.len());
-        let (mut charged_bytes, mut work_bytes) = (0, 0);
+        let mut charged_bytes = 0;
+        let mut work_bytes = 0;
         for command in &self.txn.commands {
             map.budget = ReplyBudget::default();
             replies.push(intents.run(command, map));

@@ -105,7 +105,8 @@ mod tests {
 
     fn set(namespace: u16, value: impl Into<Bytes>) -> Set {
         let key = Key::new(namespace, b"key").unwrap();
-        let (expiry, condition) = (Expiry::Never, Condition::None);
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         Set { key, value: value.into(), content: Content::Text, expiry, condition }
     }
 
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn nested_sets_are_compressed() {
-        let (get, long) = (Command::Get(Get::full(set(7, "").key)), Command::Set(set(7, "a".repeat(500))));
+        let get = Command::Get(Get::full(set(7, "").key));
+        let long = Command::Set(set(7, "a".repeat(500)));
         let of = |commands: &[Command]| Command::Txn(Txn::new(vec![], commands.to_vec()));
         assert_eq!(of(std::slice::from_ref(&get)).with_compressed(FROM), None);
         let short = long.with_compressed(FROM).unwrap();
@@ -148,7 +150,8 @@ mod tests {
 
     #[test]
     fn commands_and_reads_see_uncompressed_value() {
-        let (mut map, uncompressed) = (TtlMap::owning_all(), set(7, "ab".repeat(300)));
+        let mut map = TtlMap::owning_all();
+        let uncompressed = set(7, "ab".repeat(300));
         let key = uncompressed.key.clone();
         let long = uncompressed.compressed(FROM).unwrap();
         map.apply(&packed(1, 0, &[Command::Set(long.clone())])).unwrap();
@@ -162,7 +165,9 @@ mod tests {
         };
         assert_eq!((&slice.value[..], slice.len, slice.content), (&b"bab"[..], 600, Content::Text));
 
-        let (content, len_max, condition) = (Content::Octets, u64::MAX, Condition::None);
+        let content = Content::Octets;
+        let len_max = u64::MAX;
+        let condition = Condition::None;
         let append = Append { key: key.clone(), suffix: "c".into(), content, len_max, condition };
         let range = SetRange { key: key.clone(), offset: 0, value: "X".into(), len_max };
         let both = [Command::Append(append), Command::SetRange(range)];

@@ -54,7 +54,8 @@ fn remove_expired_item(
     txns: &Transactions,
     events: &mut KeyEvents,
 ) {
-    let (slot, hash) = (item.slot(), item.hash());
+    let slot = item.slot();
+    let hash = item.hash();
     let key = keyspace.slots().table(slot).and_then(|table| {
         let is_unlocked = |key: &KeyRef<'_>| txns.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
         table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {

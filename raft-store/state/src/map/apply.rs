@@ -122,7 +122,8 @@ impl TtlMap {
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         // Once its work is used up, only the expensive ones are.
-        let (mut charged_bytes, mut work_bytes) = (0, 0);
+        let mut charged_bytes = 0;
+        let mut work_bytes = 0;
         let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
         let mut retried = Retried::default();
         let mut weight: usize = commands.iter().map(Command::weight).sum();
@@ -323,7 +324,8 @@ impl TtlMap {
         deadline: Option<u64>,
     ) -> Result<Written, Rejection> {
         let Entry { created_ms, modified_ms, .. } = current;
-        let (content, value) = (&current.content, RecordValue::Owned(current.value));
+        let content = &current.content;
+        let value = RecordValue::Owned(current.value);
         let is_lock = self.view().visible(at).is_some_and(|found| found.record.stamp.is_lock);
         self.write(at, Change { content, value, deadline, created: false, created_ms, modified_ms, is_lock })
     }

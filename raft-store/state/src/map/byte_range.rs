@@ -21,7 +21,8 @@ impl IndexRange {
     /// Like [`Self::within`], except that a reversed range with both ends before the start of the value
     /// selects its first position. Only `BITPOS` behaves this way.
     pub fn clamped(self, len: usize) -> Option<Range<usize>> {
-        let (start, end) = (from_front(self.start, len), from_front(self.end, len).min(len.checked_sub(1)?));
+        let start = from_front(self.start, len);
+        let end = from_front(self.end, len).min(len.checked_sub(1)?);
         (start <= end).then_some(start..end + 1)
     }
 }

@@ -109,7 +109,9 @@ impl TtlMap {
         bytes_max: usize,
         mut on_result: impl FnMut(&R, &mut Lookup, Position) -> bool,
     ) {
-        let (mut bytes, mut work_bytes, mut locations) = (0, 0, Vec::new());
+        let mut bytes = 0;
+        let mut work_bytes = 0;
+        let mut locations = Vec::new();
         for (index, read) in reads.iter().enumerate() {
             if index % PREFETCH_BATCH == 0 && reads.len() >= PREFETCH_MIN {
                 self.locate(
@@ -117,7 +119,8 @@ impl TtlMap {
                     &mut locations,
                 );
             }
-            let (key, part) = (read.key(), read.part());
+            let key = read.key();
+            let part = read.part();
             let at = locations
                 .get(index % PREFETCH_BATCH)
                 .copied()
@@ -336,7 +339,8 @@ mod tests {
                     panic!("{line} is light")
                 };
                 let Content::Collection(collection) = &entry.content else { panic!("not a collection") };
-                let (mut skipped, mut pieces) = (0, Vec::new());
+                let mut skipped = 0;
+                let mut pieces = Vec::new();
                 while skipped < selection.count() {
                     let (count, piece) = selection.piece(collection, skipped);
                     skipped += count;

@@ -137,7 +137,8 @@ mod tests {
     use crate::map::Lookup;
 
     fn set(key: &Key, expiry: Expiry, condition: Condition) -> Command {
-        let (value, content) = (Bytes::from_static(b"v"), Content::Octets);
+        let value = Bytes::from_static(b"v");
+        let content = Content::Octets;
         Command::Set(Set { key: key.clone(), value, content, expiry, condition })
     }
 

@@ -98,7 +98,8 @@ impl ExpiryIndex {
 
     pub(crate) fn insert(&mut self, item: ExpiryItem) {
         self.len += 1;
-        let (at, runs) = (self.run_of(item), self.runs.len());
+        let at = self.run_of(item);
+        let runs = self.runs.len();
         let Some(run) = self.runs.get_mut(at) else { return self.runs.push_back(ExpiryRun::of(item)) };
         let index = run.items.partition_point(|other| *other <= item);
         if run.items.len() < RUN_ITEMS_MAX {
@@ -229,7 +230,8 @@ impl ExpiryIndex {
 fn sort_by_deadline(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
     const DIGIT_BITS: u32 = 11;
     let deadlines = || items.iter().map(|item| item.deadline_ms());
-    let (first, last) = (deadlines().min().unwrap_or(0), deadlines().max().unwrap_or(0));
+    let first = deadlines().min().unwrap_or(0);
+    let last = deadlines().max().unwrap_or(0);
     let mut sorted = items.clone();
     for shift in (0..u64::BITS).step_by(DIGIT_BITS as usize).take_while(|shift| (last - first) >> shift > 0) {
         let digit = |item: &ExpiryItem| ((item.deadline_ms() - first) >> shift) as usize % (1 << DIGIT_BITS);

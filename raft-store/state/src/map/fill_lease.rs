@@ -40,13 +40,16 @@ mod tests {
     use crate::map::TtlMap;
 
     fn set(key: &Key) -> Command {
-        let (value, content, expiry) = (Bytes::from_static(b"v"), Content::Octets, Expiry::AfterMs(100));
+        let value = Bytes::from_static(b"v");
+        let content = Content::Octets;
+        let expiry = Expiry::AfterMs(100);
         Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::None })
     }
 
     /// Returns whether a fill lease survives these commands.
     fn lease_survives(commands: &[Command]) -> bool {
-        let (mut map, key) = (TtlMap::owning_all(), Key::new(7, b"{a}b").unwrap());
+        let mut map = TtlMap::owning_all();
+        let key = Key::new(7, b"{a}b").unwrap();
         assert_eq!(key.fill_lease().slot(), key.slot());
         map.apply(&packed(1, 0, &[set(&key.fill_lease())])).unwrap();
         let replies = map.apply(&packed(2, 0, commands)).unwrap().replies;
@@ -56,7 +59,8 @@ mod tests {
 
     #[test]
     fn every_change_revokes_fill_lease() {
-        let (key, other) = (Key::new(7, b"{a}b").unwrap(), Key::new(0, b"{a}b").unwrap());
+        let key = Key::new(7, b"{a}b").unwrap();
+        let other = Key::new(0, b"{a}b").unwrap();
         let condition = Condition::None;
         let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition });
         assert!(lease_survives(&[]));

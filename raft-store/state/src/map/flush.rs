@@ -68,7 +68,8 @@ mod tests {
 
     fn set(number: u64) -> Command {
         let expiry = if number.is_multiple_of(2) { Expiry::AfterMs(1 + number) } else { Expiry::Never };
-        let (value, content) = (Bytes::from(vec![b'v'; number as usize % 20]), Content::Octets);
+        let value = Bytes::from(vec![b'v'; number as usize % 20]);
+        let content = Content::Octets;
         Command::Set(Set { key: key(number), value, content, expiry, condition: Condition::None })
     }
 

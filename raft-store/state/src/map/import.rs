@@ -20,7 +20,9 @@ impl TtlMap {
         if !mutant!(VersionsGoBack) {
             self.keyspace.raise_version(newest);
         }
-        let (mut load, mut written, mut skipped) = (BulkLoad::new(&locations), 0, 0);
+        let mut load = BulkLoad::new(&locations);
+        let mut written = 0;
+        let mut skipped = 0;
         for (keys, locations) in keys.chunks(PREFETCH_BATCH).zip(locations.chunks(PREFETCH_BATCH)) {
             self.keyspace.slots().prefetch(&locations.iter().copied().map(Some).collect::<Vec<_>>());
             for (copied, &at) in keys.iter().zip(locations) {
@@ -95,10 +97,10 @@ impl TtlMap {
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return None;
         }
-        let (deadline, modified_ms) =
-            (self.keyspace.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
-        let (created_ms, is_lock) =
-            (to_group_time(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
+        let deadline = self.keyspace.cap_deadline(at, deadline);
+        let modified_ms = to_group_time(entry.modified_ms).min(now_ms);
+        let created_ms = to_group_time(entry.created_ms).min(modified_ms);
+        let is_lock = is_lock && deadline.is_some();
         Some(Stamp { version: self.keyspace.next_version(), deadline, created_ms, modified_ms, is_lock })
     }
 }

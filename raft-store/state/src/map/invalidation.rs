@@ -270,7 +270,9 @@ impl KeyView<'_> {
     /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before group time
     /// `leases_before_ms` count as invalidated too.
     pub fn invalidated_keys(&self, from: Position, limit: usize, leases_before_ms: u64) -> InvalidatedKeys {
-        let (mut found, mut remaining, mut last) = (InvalidatedKeys::default(), limit, None);
+        let mut found = InvalidatedKeys::default();
+        let mut remaining = limit;
+        let mut last = None;
         let slots = (from.slot..SLOTS).filter(|slot| self.keyspace.owns(*slot));
         for (position, entry) in self.keyspace.slots().entries(slots, from) {
             if remaining == 0 && last != Some(position) {

@@ -51,7 +51,8 @@ impl KeyView<'_> {
         bytes_min: u64,
     ) -> (Vec<KeySummary>, Option<Position>) {
         let slots = (from.slot..SLOTS).filter(|slot| self.keyspace.owns(*slot));
-        let (mut largest, mut next) = (Vec::new(), None);
+        let mut largest = Vec::new();
+        let mut next = None;
         for (position, found) in self.keyspace.slots().entries(slots, from) {
             if visits == 0 && position > from {
                 next = Some(position);
@@ -85,12 +86,16 @@ mod tests {
         let key = |number: usize| Key::new(0, format!("{number}").as_bytes()).unwrap();
         let set = |number: usize| {
             let value = vec![b'v'; if number < 5 { 2_000 } else { 1 }].into();
-            let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+            let content = Content::Octets;
+            let expiry = Expiry::Never;
+            let condition = Condition::None;
             Command::Set(Set { key: key(number), value, content, expiry, condition })
         };
         let mut map = TtlMap::owning_all();
         map.apply(&packed(1, 0, &(0..100).map(set).collect::<Vec<_>>())).unwrap();
-        let (mut found, mut steps, mut next) = (Vec::new(), 0, Some(Position::default()));
+        let mut found = Vec::new();
+        let mut steps = 0;
+        let mut next = Some(Position::default());
         while let Some(from) = next {
             let (some, after) = map.view().largest_keys(from, 10, 5, 1_000);
             found.extend(some.into_iter().map(|summary| summary.key));

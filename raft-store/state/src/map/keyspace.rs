@@ -209,7 +209,8 @@ impl Keyspace {
     }
 
     pub(super) fn stats(&self) -> MapStats {
-        let (keys, bytes) = (self.slots.key_count(), self.slots.bytes());
+        let keys = self.slots.key_count();
+        let bytes = self.slots.bytes();
         let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
         let share = u128::from(bytes) * u128::from(expired_pending) / u128::from(keys.max(1));
         MapStats {
@@ -626,7 +627,8 @@ impl BulkLoad {
         entry: &Entry,
         created: bool,
     ) {
-        let (content, value) = (&entry.content, RecordValue::Borrowed(&entry.value));
+        let content = &entry.content;
+        let value = RecordValue::Borrowed(&entry.value);
         let Some(builder) = self.0.as_mut().filter(|_| keyspace.slots.table(at.slot).is_none()) else {
             return keyspace.put(at, stamp, content, value, created);
         };

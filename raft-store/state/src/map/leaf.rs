@@ -325,8 +325,8 @@ impl Leaf {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;
         let old = found.is_ok().then(|| self.page.record(at));
-        let (removed, had_large) =
-            (old.as_ref().map(usage::removed_entry), old.is_some_and(|old| old.is_large()));
+        let removed = old.as_ref().map(usage::removed_entry);
+        let had_large = old.is_some_and(|old| old.is_large());
         self.put_large(at, had_large, entry.large);
         let one = Piece::Single(entry.hash, entry.record);
         if removed.is_none() {
@@ -341,7 +341,8 @@ impl Leaf {
     pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let at = self.page.find(hash, key).ok()?;
         let old = self.page.record(at);
-        let (removed, had_large) = (usage::removed_entry(&old), old.is_large());
+        let removed = usage::removed_entry(&old);
+        let had_large = old.is_large();
         self.put_large(at, had_large, None);
         self.page = RecordPage::of(&[self.piece(0, at), self.piece(at + 1, self.count())]);
         Some(removed)

@@ -173,7 +173,8 @@ impl RecordPage {
     /// Replaces a record in place with another for the same key. Returns `false` and changes nothing if the
     /// page is shared, if the record does not fit, or if too many bytes would be left spare.
     pub(super) fn overwrite(&mut self, at: usize, record: &[u8]) -> bool {
-        let (range, end) = (self.start(at)..self.start(at + 1), self.start(self.count()));
+        let range = self.start(at)..self.start(at + 1);
+        let end = self.start(self.count());
         let new_end = end - range.len() + record.len();
         let fits = new_end <= self.0.len() && self.0.len() <= new_end + SPARE_BYTES_MAX;
         // A record of the same length always fits.

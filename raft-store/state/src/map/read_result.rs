@@ -220,8 +220,10 @@ pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 pub fn entry(input: &mut Decoder) -> Result<Entry, DecodeError> {
     let version = input.u64()?;
     let deadline = input.option(Decoder::u64)?;
-    let (created_ms, modified_ms) = (input.u64()?, input.u64()?);
-    let (content, len) = (content(input)?, input.varint()?);
+    let created_ms = input.u64()?;
+    let modified_ms = input.u64()?;
+    let content = content(input)?;
+    let len = input.varint()?;
     Ok(Entry { value: input.bytes()?, len, content, version, deadline, created_ms, modified_ms })
 }
 

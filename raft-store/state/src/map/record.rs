@@ -393,7 +393,8 @@ impl<'a> Input<'a> {
 
     #[inline(always)]
     fn key(&mut self, flags: u8) -> Result<KeyRef<'a>, DecodeError> {
-        let (mut namespace, has_namespace) = (0, flags & HAS_NAMESPACE != 0);
+        let mut namespace = 0;
+        let has_namespace = flags & HAS_NAMESPACE != 0;
         if has_namespace {
             let bytes = self.take(size_of::<NamespaceId>())?;
             namespace = NamespaceId::from_le_bytes([bytes[0], bytes[1]]);
@@ -407,7 +408,8 @@ impl<'a> Input<'a> {
 
     #[inline(always)]
     fn stamp(&mut self, flags: u8) -> Result<Stamp, DecodeError> {
-        let (version, created_ms) = (self.varint()?, self.varint()?);
+        let version = self.varint()?;
+        let created_ms = self.varint()?;
         let later = if flags & WAS_MODIFIED == 0 { 0 } else { self.varint()? };
         let modified_ms = created_ms.checked_add(later).ok_or(DecodeError::Invalid("modification time"))?;
         if later == 0 && flags & WAS_MODIFIED != 0 {

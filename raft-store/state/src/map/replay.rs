@@ -60,7 +60,8 @@ impl TtlMap {
         entries: &[ReplayEntry],
         mut observe: impl FnMut(usize, Option<(usize, &Command)>),
     ) {
-        let (mut run, mut first_expiry) = (Vec::new(), self.first_expiry());
+        let mut run = Vec::new();
+        let mut first_expiry = self.first_expiry();
         let is_acknowledged = acknowledged_entries(entries);
         for (index, decoded) in entries.iter().enumerate() {
             let now_ms = self.keyspace.time_ms().max(decoded.entry.time_ms());
@@ -176,7 +177,8 @@ impl ReplayEntry {
 }
 
 fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec<DeadlineChange<'a>>) {
-    let (mut record, mut deadline_changes) = (Vec::new(), Vec::new());
+    let mut record = Vec::new();
+    let mut deadline_changes = Vec::new();
     for chunk in writes.chunks(PREFETCH_BATCH) {
         slots.prefetch(&chunk.iter().map(|write| Some(write.at)).collect::<Vec<_>>());
         for &Write { at, set, version, now_ms } in chunk {

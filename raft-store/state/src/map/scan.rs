@@ -156,7 +156,8 @@ impl<'a> KeyView<'a> {
         if !self.owns(slots) {
             return None;
         }
-        let (mut counts, slots) = (BTreeMap::new(), slots.iter().flat_map(|&(first, last)| first..=last));
+        let mut counts = BTreeMap::new();
+        let slots = slots.iter().flat_map(|&(first, last)| first..=last);
         for table in slots.filter_map(|slot| self.keyspace.slots().table(slot)) {
             for (namespace, count) in table.usage().iter() {
                 let all: &mut Usage = counts.entry(namespace).or_default();

@@ -100,7 +100,8 @@ impl Slots {
         if self.table(slot).is_none() {
             self.put_table(slot, SlotTable::default());
         }
-        let (namespace, size) = (entry.key.namespace, entry.summary(bytes));
+        let namespace = entry.key.namespace;
+        let size = entry.summary(bytes);
         self.totals.usage.add(namespace, size);
         let old = self.table_cell(slot).as_mut().and_then(|table| Arc::make_mut(table).put(entry, bytes));
         old.into_iter().for_each(|old| self.totals.usage.remove(namespace, old));

@@ -58,7 +58,8 @@ impl StagedValues {
         }
         staged.chunks += 1;
         staged.since_ms = keyspace.time_ms();
-        let (chunks, quota) = (staged.chunks, staged.quota);
+        let chunks = staged.chunks;
+        let quota = staged.quota;
         if quota.is_some_and(|(namespace, quota_bytes)| self.imported_bytes(namespace) > quota_bytes) {
             self.0.remove(id);
             return Err(Rejection::OverBudget);

@@ -58,7 +58,8 @@ proptest! {
     #[test]
     fn map_matches_reference_model(steps in steps()) {
         let mut model = Model::owning_all();
-        let (mut steady, mut restoring) = (TtlMap::owning_all(), TtlMap::owning_all());
+        let mut steady = TtlMap::owning_all();
+        let mut restoring = TtlMap::owning_all();
         let mut time_ms = 1_000u64;
         for (step, wall_ms) in steps.into_iter().zip(1..) {
             match step {
@@ -84,7 +85,8 @@ proptest! {
     fn snapshot_plus_log_tail_equals_full_log(before in entries(), after in entries()) {
         let mut map = TtlMap::owning_all();
         before.iter().for_each(|entry| drop(map.apply(entry).unwrap()));
-        let (frozen, digest) = (map.freeze(), map.digest());
+        let frozen = map.freeze();
+        let digest = map.digest();
         let early: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
         after.iter().for_each(|entry| drop(map.apply(entry).unwrap()));
         prop_assert_eq!(frozen.clone().digest(), digest);
@@ -111,7 +113,8 @@ fn numbered(number: usize) -> Key {
 }
 
 fn set(key: Key, ttl_ms: u64) -> Command {
-    let (value, content) = (Bytes::from_static(b"v"), Content::Octets);
+    let value = Bytes::from_static(b"v");
+    let content = Content::Octets;
     Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(ttl_ms), condition: Condition::None })
 }
 
@@ -200,7 +203,8 @@ fn expiry_order_is_unchanged_by_restore() {
 /// Checks the documented limits on the work per entry and on how fast the backlog clears.
 #[test]
 fn large_expiry_backlog_clears_within_320_entries() {
-    let (mut pending, mut entries) = (500_000, 0);
+    let mut pending = 500_000;
+    let mut entries = 0;
     while pending > 0 {
         let removed = expiry_budget(pending, 0);
         assert!(removed <= EXPIRED_REMOVED_PER_ENTRY + EXPIRED_PENDING_REMOVED_MAX);

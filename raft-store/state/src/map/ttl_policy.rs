@@ -60,7 +60,8 @@ impl Keyspace {
         expiry: Expiry,
         current: Option<Stamp>,
     ) -> Option<u64> {
-        let (now_ms, old) = (self.time_ms(), current.and_then(|stamp| stamp.deadline));
+        let now_ms = self.time_ms();
+        let old = current.and_then(|stamp| stamp.deadline);
         let expiry = expiry.relative_to(self.wall_ms());
         let Some(policy) = self.ttl_policies().get(&at.key.namespace) else {
             return expiry.deadline(now_ms, old);

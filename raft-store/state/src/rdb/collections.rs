@@ -24,7 +24,8 @@ pub(super) fn read(
         value_type::HASH_ZIPLIST | value_type::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
         _ => PackedEncoding::Listpack,
     };
-    let (mut dict, mut sorted) = (Dict::default(), SortedSetLoader::default());
+    let mut dict = Dict::default();
+    let mut sorted = SortedSetLoader::default();
     match value_type {
         value_type::LIST
         | value_type::LIST_ZIPLIST

@@ -29,7 +29,8 @@ pub(super) fn read(
     match value_type {
         VALKEY_HASH => {
             for _ in 0..count(input)? {
-                let (field, value) = (string(input, budget)?, string(input, budget)?);
+                let field = string(input, budget)?;
+                let value = string(input, budget)?;
                 let deadline_ms = input.u64()?;
                 loader.add(field, &value, (deadline_ms != NEVER).then_some(deadline_ms), budget)?;
             }
@@ -39,7 +40,8 @@ pub(super) fn read(
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
                 let deadline_ms = number(input)?.checked_sub(1).map(|after| first_ms.saturating_add(after));
-                let (field, value) = (string(input, budget)?, string(input, budget)?);
+                let field = string(input, budget)?;
+                let value = string(input, budget)?;
                 loader.add(field, &value, deadline_ms, budget)?;
             }
         }
@@ -47,7 +49,8 @@ pub(super) fn read(
             input.u64()?; // The earliest deadline.
             let mut triples = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
             while let Some(field) = triples.next_element()? {
-                let (value, text) = (triples.required_element()?, triples.required_element()?);
+                let value = triples.required_element()?;
+                let text = triples.required_element()?;
                 let deadline_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
                 let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("field deadline"))?;
                 loader.add(field, &value, (deadline_ms > 0).then_some(deadline_ms), budget)?;

@@ -192,7 +192,8 @@ impl RdbReader {
             Err(short) => return Ok(Err(short)),
         };
         let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
-        let (redis, valkey) = (magic.strip_prefix(b"REDIS"), magic.strip_prefix(b"VALKEY"));
+        let redis = magic.strip_prefix(b"REDIS");
+        let valkey = magic.strip_prefix(b"VALKEY");
         let redis = redis.and_then(number).filter(|version| (1..=VERSION_MAX).contains(version));
         let valkey = valkey.and_then(number).filter(|version| *version == VALKEY_VERSION);
         self.version = redis.or(valkey).ok_or(RdbFileError::Magic)?;
@@ -265,7 +266,8 @@ impl RdbReader {
         if self.version < VERSION_WITH_CHECKSUM {
             return Ok(());
         }
-        let (sum, written) = (update_checksum(self.checksum, &[opcode::END]), input.u64()?);
+        let sum = update_checksum(self.checksum, &[opcode::END]);
+        let written = input.u64()?;
         if written == 0 || written == sum { Ok(()) } else { Err(DecodeError::Invalid(CHECKSUM)) }
     }
 }

@@ -36,7 +36,8 @@ pub(super) struct PackedElements {
 
 impl PackedElements {
     pub(super) fn new(encoding: PackedEncoding, bytes: Bytes) -> Result<Self, DecodeError> {
-        let (mut input, mut integer_bytes) = (Decoder::new(bytes), 0);
+        let mut input = Decoder::new(bytes);
+        let mut integer_bytes = 0;
         match encoding {
             PackedEncoding::Listpack => drop(input.take(size_of::<u32>() + size_of::<u16>())?),
             PackedEncoding::Ziplist => drop(input.take(2 * size_of::<u32>() + size_of::<u16>())?),

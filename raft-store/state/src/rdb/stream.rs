@@ -81,9 +81,11 @@ fn read_entries(
     integer(&mut node)?;
     for _ in 0..all {
         let flags = integer(&mut node)?;
-        let (ms, seq) = (integer(&mut node)?, integer(&mut node)?);
+        let ms = integer(&mut node)?;
+        let seq = integer(&mut node)?;
         let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
-        let (is_live, mut fields) = (flags & IS_DELETED == 0, PagedListBuilder::default());
+        let is_live = flags & IS_DELETED == 0;
+        let mut fields = PagedListBuilder::default();
         let mut push = |element: &[u8]| match is_live {
             true => budget.store_element(element).map(|()| fields.push(element)),
             false => Ok(()),
@@ -128,7 +130,8 @@ fn read_group(
         }
     }
     for _ in 0..count(input)? {
-        let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
+        let consumer = string(input, budget)?;
+        let seen_ms = input.u64()?;
         // Older formats have no active time, and Redis then takes the seen time.
         let active_ms = if value_type >= value_type::STREAM_3 { input.u64()? } else { seen_ms };
         let times = ConsumerTimes { seen_ms, active_ms: Some(active_ms).filter(|time_ms| *time_ms != NEVER) };

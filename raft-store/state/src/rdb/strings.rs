@@ -64,7 +64,8 @@ pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<B
         Length::Special(1) => text(i16::from_le_bytes([input.u8()?, input.u8()?]).into()),
         Length::Special(2) => text(input.u32()?.cast_signed().into()),
         Length::Special(3) => {
-            let (compressed, len) = (count(input)?, number(input)?);
+            let compressed = count(input)?;
+            let len = number(input)?;
             let compressed = input.take(compressed)?;
             budget.decompress(usize::try_from(len).unwrap_or(usize::MAX))?;
             lzf_decompress(&compressed, len)
@@ -88,7 +89,8 @@ fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError>
         if out.len() as u64 >= len {
             return Err(INVALID);
         }
-        let (count, far) = (usize::from(first >> 5), usize::from(first & 0x1f));
+        let count = usize::from(first >> 5);
+        let far = usize::from(first & 0x1f);
         if count == 0 {
             let (run, after) = after.split_at_checked(far + 1).ok_or(INVALID)?;
             out.extend_from_slice(run);

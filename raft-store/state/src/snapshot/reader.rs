@@ -41,7 +41,8 @@ where
         }
     };
     let parts = parallel_map(split_into_tasks(readers, first..chunks, &chunk)?, |task| {
-        let (mut loader, mut buffer) = (SlotRangeLoader::new(&header, exempt, task.span), Vec::new());
+        let mut loader = SlotRangeLoader::new(&header, exempt, task.span);
+        let mut buffer = Vec::new();
         for number in task.chunks.start..chunks {
             chunk(number, &mut buffer)?;
             let went_past = loader.push(&buffer)?;
@@ -83,7 +84,8 @@ fn split_into_tasks<E: From<DecodeError>>(
     let readers = readers.clamp(1, count.max(1));
     let mut tasks: Vec<ReadTask> = Vec::new();
     let mut buffer = Vec::new();
-    let (mut start, mut after) = (chunks.start, None);
+    let mut start = chunks.start;
+    let mut after = None;
     for reader in 1..readers {
         let next = chunks.start + (u64::from(count) * u64::from(reader) / u64::from(readers)) as u32;
         chunk(next, &mut buffer)?;

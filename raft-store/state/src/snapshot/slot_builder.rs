@@ -30,8 +30,10 @@ struct RecordSequence {
 
 impl RecordSequence {
     fn check(&mut self, header: &Header, record: &Record<'_>) -> Result<(Slot, KeyHash), DecodeError> {
-        let (slot, hash) = (slot_of(record.key.user_key), hash_of(record.key));
-        let (stamp, sort_key) = (record.stamp, Some((slot, hash, record.key.namespace)));
+        let slot = slot_of(record.key.user_key);
+        let hash = hash_of(record.key);
+        let stamp = record.stamp;
+        let sort_key = Some((slot, hash, record.key.namespace));
         let rules = [
             (
                 self.last < sort_key || self.last == sort_key && *self.last_key < *record.key.user_key,

@@ -147,7 +147,8 @@ fn readers_may_start_within_a_large_value() {
     for kind in kinds {
         let key = Key::new(0, kind.name().as_bytes()).unwrap();
         let content = Content::Collection(collection_of(kind, 12));
-        let (expiry, condition) = (Expiry::Never, Condition::None);
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         commands.push(Command::Set(Set { key, value: Bytes::new(), content, expiry, condition }));
     }
     let map = map_of(&commands);
@@ -238,7 +239,8 @@ fn reader_reads_all_chunks_before_the_next_reader() {
     let sets: Vec<_> = (0..450).map(|n| set(&format!("k{n}"), value.clone())).collect();
     let mut complete = chunks(&map_of(&sets));
     let last = (0..20_000).map(|n| format!("x{n}")).max_by_key(|name| slot_of(name.as_bytes())).unwrap();
-    let (stray, middle) = (&chunks(&map_of(&[set(&last, vec![1])]))[1], (complete.len() - 1) / 2);
+    let stray = &chunks(&map_of(&[set(&last, vec![1])]))[1];
+    let middle = (complete.len() - 1) / 2;
     complete[middle].extend_from_slice(stray);
     let one_fewer = [&sets[1..], &sets[1..2]].concat();
     complete[0] = chunks(&map_of(&one_fewer)).swap_remove(0);
@@ -248,7 +250,8 @@ fn reader_reads_all_chunks_before_the_next_reader() {
 /// Loading relies on the entry order, so any other order is invalid.
 #[test]
 fn entries_out_of_order_are_refused() {
-    let (a, b) = (set("{t}a", vec![1]), set("{t}b", vec![2]));
+    let a = set("{t}a", vec![1]);
+    let b = set("{t}b", vec![2]);
     let complete = chunks(&map_of(&[a.clone(), b.clone()]));
     let len = chunks(&map_of(&[a]))[1].len();
     assert_eq!(len, chunks(&map_of(&[b]))[1].len());

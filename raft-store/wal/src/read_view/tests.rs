@@ -104,7 +104,8 @@ fn stats_stay_correct_across_the_cache_boundary() {
         assert_eq!((view.groups[&1].stored(0, 99), cached(&view)), (0..6, vec![6, 7, 8, 9]));
         view.purge(1, EntryId { term: 1, node: 1, index: at.min(4) }, Some(&stored));
         view.truncate(1, at, Some(&stored));
-        let (first, last) = (at.min(4) + 1, at.min(10) - u64::from(at > 0));
+        let first = at.min(4) + 1;
+        let last = at.min(10) - u64::from(at > 0);
         let left = at.min(10).saturating_sub(first);
         let stats = view.groups[&1].stats();
         assert_eq!((stats.entries, stats.bytes), (left, 48 * left), "{at}");

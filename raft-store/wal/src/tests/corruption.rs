@@ -234,7 +234,8 @@ fn random_corruption_is_refused_or_harmless() {
     let names: Vec<String> = disk.list().unwrap();
     let mut refused = 0;
     for seed in 1..600 {
-        let (disk, mut rng) = (disk.after_kill(), TestRng(seed));
+        let disk = disk.after_kill();
+        let mut rng = TestRng(seed);
         let flips = 1 + rng.below(3);
         for _ in 0..flips {
             let name = &names[rng.below(names.len() as u64) as usize];

@@ -38,7 +38,8 @@ impl ModelRun {
 
     /// Returns a group's acknowledged state and its unacknowledged operations.
     fn acknowledged_state(&self, group: GroupId) -> (Model, Vec<&LogChange>) {
-        let (mut known, mut waiting) = (self.durable.clone(), Vec::new());
+        let mut known = self.durable.clone();
+        let mut waiting = Vec::new();
         for (change, durable) in self.pending.iter().filter(|(change, _)| change.group() == group) {
             if durable.load(Ordering::SeqCst) {
                 assert!(may_bypass(change, &waiting), "group {group}: acknowledged out of order");
@@ -53,7 +54,8 @@ impl ModelRun {
 
 /// Returns the operations of `waiting` that are written when there is not enough space for all.
 fn bypassing<'a>(waiting: &[&'a LogChange]) -> Vec<&'a LogChange> {
-    let (mut ahead, mut left) = (Vec::new(), Vec::new());
+    let mut ahead = Vec::new();
+    let mut left = Vec::new();
     for &change in waiting {
         let goes = !matches!(change, LogChange::Append { .. }) && may_bypass(change, &left);
         if goes { ahead.push(change) } else { left.push(change) }

@@ -57,7 +57,8 @@ impl Machine {
     /// Appends an entry. All entries have the same size, so a later batch exactly overwrites a lost one.
     fn append(&mut self, deferred: bool) {
         let (sender, mut receiver) = oneshot::channel();
-        let (entries, done) = (vec![entry(self.entries(), 50)], Box::new(|result| drop(sender.send(result))));
+        let entries = vec![entry(self.entries(), 50)];
+        let done = Box::new(|result| drop(sender.send(result)));
         let taken = match deferred {
             true => self.log.append_deferred(1, entries, done).now_or_never(),
             false => self.log.append(1, entries, done).now_or_never(),
@@ -90,9 +91,12 @@ fn only_the_marker_is_synced_before_the_deadline() {
 fn lost_entries_are_always_flagged_and_never_reappear() {
     let mut losses = 0;
     for seed in 1..=150 {
-        let (rng, mut machine, mut synced) = (&mut TestRng(seed), Machine::with(0), 0);
+        let rng = &mut TestRng(seed);
+        let mut machine = Machine::with(0);
+        let mut synced = 0;
         for _ in 0..80 {
-            let (before, step) = (machine.entries(), rng.below(20));
+            let before = machine.entries();
+            let step = rng.below(20);
             match step {
                 0 => machine.append(false),
                 1 => machine.wait_for_sync(),

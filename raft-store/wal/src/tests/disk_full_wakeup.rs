@@ -83,7 +83,8 @@ fn stalled_writer_waits_for_wakeup_or_new_operation() {
 fn segment_is_preallocated_once_despite_repeated_requests() {
     let supply = Arc::<Preallocator>::default();
     let pool = SegmentPool::new(Arc::new(FaultyDisk::default()), OPTIONS.salt, Vec::new(), &OPTIONS);
-    let (bytes, wake) = (OPTIONS.segment_bytes, Box::new(|| ()));
+    let bytes = OPTIONS.segment_bytes;
+    let wake = Box::new(|| ());
     let mut source = SegmentThread::start(supply.clone(), pool, 1, bytes, wake).unwrap();
     for segment in 1..=1000 {
         while source.take(segment, bytes, ZeroFill::Written).unwrap().is_none() {

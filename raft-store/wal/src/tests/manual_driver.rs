@@ -33,7 +33,8 @@ async fn operations_become_durable_with_the_next_step() {
     let disk = FaultyDisk::default();
     let (log, mut steps) = open(&disk);
     assert!(steps.is_idle() && !steps.step());
-    let (mut first, mut second) = (append(&log, 0, 10).await, append(&log, 1, 10).await);
+    let mut first = append(&log, 0, 10).await;
+    let mut second = append(&log, 1, 10).await;
     let mut voted = tokio::spawn({
         let log = log.clone();
         async move { log.save_vote(1, vec![7].into()).await }

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn exit_codes_follow_status_and_outcome() {
-        let (not_applied, unknown) = (Some(Outcome::NotApplied), Some(Outcome::Unknown));
+        let not_applied = Some(Outcome::NotApplied);
+        let unknown = Some(Outcome::Unknown);
         let table = [
             (400, not_applied, true, Exit::Error),
             (404, None, false, Exit::NotFound),

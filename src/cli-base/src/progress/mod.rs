@@ -153,7 +153,8 @@ impl Progress {
             Sink::Bar { bar: ProgressBar::with_draw_target(None, terminal), is_visible: false }
         };
         let mut reporter = Reporter::new(phase, unit, sink);
-        let (counter, started) = (reporter.counter.clone(), Instant::now());
+        let counter = reporter.counter.clone();
+        let started = Instant::now();
         let (stop, stopped) = mpsc::channel();
         let report = move || {
             while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {

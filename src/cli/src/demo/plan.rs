@@ -150,9 +150,11 @@ fn node(dir: &Path, i: u16, ports: Ports) -> Option<NodePlan> {
     let id = NodeId::from(i) + 1;
     let at = |port: u16| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port.checked_add(i)?)));
     let [http, peer, resp, resp_cluster] = ports;
-    let (resp, resp_cluster) = (at(resp)?, at(resp_cluster)?);
+    let resp = at(resp)?;
+    let resp_cluster = at(resp_cluster)?;
     let dir = dir.join(format!("node-{id}"));
-    let (http, peer) = (at(http)?, at(peer)?);
+    let http = at(http)?;
+    let peer = at(peer)?;
     Some(NodePlan { id, http, peer, resp, resp_cluster, dir, scheme: "http" })
 }
 
@@ -164,7 +166,8 @@ fn port_flags(ports: Ports) -> String {
 fn check_no_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
     for (index, port) in ports.iter().enumerate() {
         if let Some(other) = ports[..index].iter().position(|other| other.abs_diff(*port) < count) {
-            let (other, flag) = (PORT_FLAGS[other], PORT_FLAGS[index]);
+            let other = PORT_FLAGS[other];
+            let flag = PORT_FLAGS[index];
             let detail = format!("{other} and {flag} must be at least {count} apart (one port per node)");
             return Err(Failure::usage("The port ranges of the demo nodes overlap", detail));
         }

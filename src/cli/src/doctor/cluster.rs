@@ -95,7 +95,8 @@ fn is_reachable(node: &&NodeView) -> bool {
 }
 
 fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
-    let (mut check, nodes) = (Check::new("nodes"), &cluster.nodes);
+    let mut check = Check::new("nodes");
+    let nodes = &cluster.nodes;
     let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
     for NodeView { id, http, peer, .. } in nodes.iter().filter(|node| !is_reachable(node)) {
         if let Some(new) = nodes.iter().filter(is_reachable).find(|other| other.peer == *peer) {
@@ -141,7 +142,8 @@ fn links(cluster: &ClusterView) -> Vec<Finding> {
 }
 
 fn leaders(cluster: &ClusterView) -> Vec<Finding> {
-    let (mut check, groups) = (Check::new("leaders"), &cluster.groups);
+    let mut check = Check::new("leaders");
+    let groups = &cluster.groups;
     for GroupSummary { id, voters, .. } in groups.iter().filter(|group| group.leader.is_none()) {
         let majority = voters.len() / 2 + 1;
         let hint = format!("{majority} of the nodes {voters:?} must be running and able to reach each other");
@@ -296,7 +298,8 @@ fn surplus_groups(cluster: &ClusterView) -> Vec<Finding> {
 }
 
 fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {
-    let (mut check, view) = (Check::new("verify"), &cluster.consistency);
+    let mut check = Check::new("verify");
+    let view = &cluster.consistency;
     for mismatch in &view.mismatches {
         let hint = "take a backup and replace the replicas that differ: see QuorateGroupInconsistent in docs/operations/runbook.md";
         check.problem(
@@ -317,7 +320,8 @@ fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {
 }
 
 fn disk(cluster: &ClusterView) -> Vec<Finding> {
-    let (mut check, nodes) = (Check::new("disk"), &cluster.nodes);
+    let mut check = Check::new("disk");
+    let nodes = &cluster.nodes;
     for node in nodes.iter().filter(is_reachable) {
         let used = node.disk_bytes.unwrap_or(0);
         if let Some(reason) = &node.disk_full {
@@ -338,7 +342,8 @@ fn disk(cluster: &ClusterView) -> Vec<Finding> {
 }
 
 fn memory(cluster: &ClusterView) -> Vec<Finding> {
-    let (mut check, nodes) = (Check::new("memory"), &cluster.nodes);
+    let mut check = Check::new("memory");
+    let nodes = &cluster.nodes;
     for node in nodes.iter().filter(is_reachable) {
         let Some((used, limit)) = node.memory_bytes.zip(node.memory_max_bytes) else { continue };
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
@@ -354,7 +359,8 @@ fn memory(cluster: &ClusterView) -> Vec<Finding> {
 
 /// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
 fn planned(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
-    let (mut check, nodes) = (Check::new("plan"), &cluster.nodes);
+    let mut check = Check::new("plan");
+    let nodes = &cluster.nodes;
     for &NodeView { id, memory_bytes, .. } in nodes.iter().filter(is_reachable) {
         let Some(used) = memory_bytes else { continue };
         let hosted = groups
@@ -391,7 +397,8 @@ fn repair(nodes: &[NodeView]) -> Vec<Finding> {
 }
 
 fn versions(cluster: &ClusterView) -> Vec<Finding> {
-    let (mut check, nodes) = (Check::new("versions"), &cluster.nodes);
+    let mut check = Check::new("versions");
+    let nodes = &cluster.nodes;
     let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
     let named = all.into_iter().collect::<Vec<_>>();
     if named.len() > 1 {
@@ -425,7 +432,8 @@ fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
 fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
     let mut check = Check::new("tls");
     let days_left = |node: &NodeView| {
-        let (at_ms, now_ms) = (node.certificate_expires_ms?, node.clock_ms?);
+        let at_ms = node.certificate_expires_ms?;
+        let now_ms = node.clock_ms?;
         Some((node.id, (at_ms as i64).saturating_sub(now_ms as i64) / DAY_MS))
     };
     let all: Vec<(u64, i64)> = nodes.iter().filter(is_reachable).filter_map(days_left).collect();

@@ -42,7 +42,8 @@ pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> BoxFuture<'static,
 
 async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Result<()> {
     let args = ExportArgs { rdb: Some(path.to_owned()), rdb_for: server, ..ExportArgs::default() };
-    let (config, path) = (node.config(), path.to_owned());
+    let config = node.config();
+    let path = path.to_owned();
     let file = blocking::run(move || File::create(path)).await??;
     let mut dump = UnfinishedDump {
         export: Export::new(args, Counter::default()),

@@ -78,7 +78,8 @@ impl KafkaMirror {
                 format!("`{topic}` has no partitions"),
             ));
         }
-        let (cursor_key, prefix) = (format!("{to}/{prefix}"), prefix.to_owned());
+        let cursor_key = format!("{to}/{prefix}");
+        let prefix = prefix.to_owned();
         Ok(Self { from, prefix, cursor_key, partitions })
     }
 
@@ -91,7 +92,8 @@ impl KafkaMirror {
         // The cursor of the full copy's next page. `None` once the copy is complete.
         let mut page = after.is_none().then(String::new);
         let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
-        let (mut changes, mut saved_at) = (self.from.changes(options), Instant::now());
+        let mut changes = self.from.changes(options);
+        let mut saved_at = Instant::now();
         changes.ensure_connected().await.map_err(read_failed)?;
         loop {
             if self.write_changes(&mut changes, page.is_some()).await? {
@@ -118,7 +120,8 @@ impl KafkaMirror {
             false => changes.receive().await,
         };
         let mut next = Some(next.map_err(read_failed)?);
-        let (mut records, mut needs_full_copy) = (Vec::new(), false);
+        let mut records = Vec::new();
+        let mut needs_full_copy = false;
         while let Some(event) = next {
             if event.lacks_large_value() {
                 warn_without_value(&record(&event.name, &event.data)?, "it is too large to read over HTTP");
@@ -137,8 +140,8 @@ impl KafkaMirror {
 
     /// Writes one page of the full copy to Kafka. Returns the cursor of the next page.
     async fn write_page(&self, cursor: &str) -> Result<Option<String>, Failure> {
-        let (namespace, prefix) =
-            (encode(self.from.namespace_name().as_bytes()), encode(self.prefix.as_bytes()));
+        let namespace = encode(self.from.namespace_name().as_bytes());
+        let prefix = encode(self.prefix.as_bytes());
         let cursor =
             if cursor.is_empty() { String::new() } else { format!("&cursor={}", encode(cursor.as_bytes())) };
         let path = format!("/v1/kv/{namespace}?prefix={prefix}&limit={PAGE_KEYS}{cursor}");
@@ -190,7 +193,8 @@ async fn produce(partition: &PartitionClient, records: Vec<Record>) -> rskafka::
 
 /// Writes a large record. If it exceeds the topic's limit, writes only a reference to its value.
 async fn produce_large(partition: &PartitionClient, record: Record) -> rskafka::client::error::Result<()> {
-    let (key, headers) = (record.key.clone(), record.headers.clone());
+    let key = record.key.clone();
+    let headers = record.headers.clone();
     let value = Some(br#"{"large":true}"#.to_vec());
     let reference = Record { key, value, headers, timestamp: record.timestamp };
     let bytes = record.approximate_size();

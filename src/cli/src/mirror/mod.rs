@@ -131,7 +131,8 @@ async fn monitor(
     metrics: Option<SocketAddr>,
 ) -> Result<(), Failure> {
     if let Some(address) = metrics {
-        let (listener, running) = (TcpListener::bind(address).await?, running.clone());
+        let listener = TcpListener::bind(address).await?;
+        let running = running.clone();
         let metrics =
             Router::new().route("/metrics", get(async move || render_metrics(&Totals::of(&running))));
         tokio::spawn(async move { axum::serve(listener, metrics).await });

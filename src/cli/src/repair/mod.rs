@@ -105,7 +105,8 @@ fn verdict(lost: &LostNode) -> String {
 }
 
 fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
-    let (node, new) = (lost.node, lost.peers.keys().copied().chain([lost.node]).max().unwrap_or(0) + 1);
+    let node = lost.node;
+    let new = lost.peers.keys().copied().chain([lost.node]).max().unwrap_or(0) + 1;
     let seeds: Vec<&str> = lost.peers.values().map(String::as_str).collect();
     let dir = quote(&args.data_dir.display().to_string());
     let seeds = if seeds.is_empty() { "HOST:PORT".to_owned() } else { quote(&seeds.join(",")) };

@@ -21,7 +21,8 @@ pub(super) async fn replay(args: &RepairArgs, group: GroupId, mut output: Output
     let mut printed = Ok(());
     let print = |address: CommandAddress, command: &Command| {
         if printed.is_ok() {
-            let (address, command) = (address.to_string(), describe(command));
+            let address = address.to_string();
+            let command = describe(command);
             printed = output
                 .result(&format!("{address} {command}"), &json!({ "address": address, "command": command }));
         }

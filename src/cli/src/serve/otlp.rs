@@ -74,7 +74,8 @@ struct Collector {
 #[async_trait]
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let (http, request) = (self.http.clone(), request.map(Full::new));
+        let http = self.http.clone();
+        let request = request.map(Full::new);
         let response = async move { timeout(OTLP_TIMEOUT, send_request(http, request)).await? };
         self.runtime.spawn(response).await?
     }

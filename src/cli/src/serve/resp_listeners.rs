@@ -99,7 +99,8 @@ impl RespListeners {
         let (stop, stopping) = watch::channel(false);
         let mut listeners = JoinSet::new();
         for (port_kind, listener) in self.bound {
-            let (resp, stopped) = (resp.clone(), stopped(stopping.clone()));
+            let resp = resp.clone();
+            let stopped = stopped(stopping.clone());
             let listener = ClientListener::new(listener, security.clients());
             listeners.spawn(async move {
                 resp.serve_with_grace_period(listener, port_kind, stopped, grace_period).await

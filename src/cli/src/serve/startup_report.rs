@@ -17,7 +17,8 @@ use crate::limits::{PEER_WAIT_REPORT_INTERVAL, READY_POLL_INTERVAL};
 
 /// Logs the missing peers whenever they change, and periodically. Prints `banner` when the node is ready.
 pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>) {
-    let (mut reported, mut reported_at) = (String::new(), Instant::now());
+    let mut reported = String::new();
+    let mut reported_at = Instant::now();
     loop {
         // Sleeping first gives running peers the time to connect.
         sleep(READY_POLL_INTERVAL).await;
@@ -78,7 +79,8 @@ fn addresses(listeners: &[(&str, SocketAddr)]) -> Option<String> {
 
 /// Warns if the cluster has another value than the configuration, which then has no effect.
 fn warn_of_unused_settings(node: &ClusterNode) {
-    let (config, namespaces) = (node.config(), node.namespaces());
+    let config = node.config();
+    let namespaces = node.namespaces();
     let eviction = namespaces.settings_of(DEFAULT_NAMESPACE).eviction.unwrap_or_default();
     let events = namespaces.key_events_of(DEFAULT_NAMESPACE);
     for (setting, configured, in_effect) in [

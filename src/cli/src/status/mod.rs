@@ -172,7 +172,9 @@ mod tests {
     use super::*;
 
     fn down(id: u64, http: &str, zone: &str) -> NodeView {
-        let (http, peer, zone) = (http.into(), "127.0.0.1:7170".into(), zone.into());
+        let http = http.into();
+        let peer = "127.0.0.1:7170".into();
+        let zone = zone.into();
         NodeView::from_spec(NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
     }
 

@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn outage_and_recovery_are_reported_once() {
-        let (silent, seen) = (Observation::Unavailable("No node could be reached".into()), observed(|_| {}));
+        let silent = Observation::Unavailable("No node could be reached".into());
+        let seen = observed(|_| {});
         assert_eq!(lines(&seen, &silent), ["unavailable: No node could be reached"]);
         assert_eq!(lines(&silent, &Observation::Unavailable("other".into())), Vec::<String>::new());
         assert!(lines(&silent, &seen)[0].starts_with("CLUSTER  demo"));

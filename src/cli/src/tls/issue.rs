@@ -61,7 +61,8 @@ pub(super) fn init(args: &InitArgs) -> Result<Report, Failure> {
 fn next_steps(dir: &TlsDir, nodes: &[String], args: &InitArgs) -> String {
     let file = |path: std::path::PathBuf| quote(&path.display().to_string());
     let ca = file(dir.ca_cert());
-    let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+    let first = &nodes[0];
+    let last = &nodes[nodes.len() - 1];
     let made = if nodes.len() == 1 { first.clone() } else { format!("{first} to {last}") };
     // A wildcard is not an address.
     let host =

@@ -58,7 +58,8 @@ fn nothing_is_overwritten() {
 fn issue_and_renew_use_existing_ca() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path()).unwrap();
-    let (name, hosts) = ("node-3".to_owned(), vec!["third".to_owned()]);
+    let name = "node-3".to_owned();
+    let hosts = vec!["third".to_owned()];
     let args = IssueArgs { dir: dir.path().to_owned(), name, hosts, client: false, days: 10 };
     issue::issue(&args).unwrap();
     let first = certificate(dir.path(), "node-3");

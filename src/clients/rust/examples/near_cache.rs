@@ -34,7 +34,9 @@ async fn main() -> Result<(), ClientError> {
     };
     let cache = NearCache::new(client.clone(), options);
     let keys: Vec<String> = (0..USERS).map(name_of).collect();
-    let (started, mut reads, mut oldest) = (Instant::now(), 0, Duration::ZERO);
+    let started = Instant::now();
+    let mut reads = 0;
+    let mut oldest = Duration::ZERO;
     while started.elapsed() < MEASURED {
         for key in &keys {
             oldest = oldest.max(cache.get(key).await?.age);

@@ -133,7 +133,8 @@ impl Driver {
     }
 
     async fn execute(&self, request: &Request) -> Result<Value, Failure> {
-        let (key, ttl) = (&request.key, request.ttl_ms.map(Duration::from_millis));
+        let key = &request.key;
+        let ttl = request.ttl_ms.map(Duration::from_millis);
         let put = |value: String| ttl.into_iter().fold(Put::new(value.into_bytes()), Put::expires_in);
         let load_one =
             async || Ok::<_, ClientError>(self.load(request.id, vec![key.clone()]).await?.remove(key));
@@ -150,7 +151,8 @@ impl Driver {
                 return Ok(if request.lossy { json!(format!("{value:?}")) } else { json!(value) });
             }
             "get_many" => {
-                let (cache, load) = (self.cache_for(request), |keys| self.load(request.id, keys));
+                let cache = self.cache_for(request);
+                let load = |keys| self.load(request.id, keys);
                 return Ok(json!(cache.get_or_load_many(request.keys.clone(), load).await?));
             }
             "plain_get" => {
@@ -203,7 +205,8 @@ impl Driver {
     }
 
     async fn hit_cost(&self, request: &Request) -> Result<Value, Failure> {
-        let (mut gets, mut hits) = (Vec::new(), Vec::new());
+        let mut gets = Vec::new();
+        let mut hits = Vec::new();
         for _ in 0..HIT_COST_ROUNDS {
             for _ in 0..request.count.div_ceil(HIT_COST_ROUNDS).max(1) {
                 let started = Instant::now();
@@ -248,7 +251,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let driver = Arc::new(Driver::new(serde_json::from_str(&config)?)?);
     println!("{}", json!({ "ready": true }));
     for line in std::io::stdin().lines() {
-        let (driver, request) = (driver.clone(), serde_json::from_str::<Request>(&line?)?);
+        let driver = driver.clone();
+        let request = serde_json::from_str::<Request>(&line?)?;
         runtime.spawn(async move {
             let reply = match driver.execute(&request).await {
                 Ok(result) => json!({ "id": request.id, "ok": result }),

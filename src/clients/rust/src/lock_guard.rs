@@ -49,7 +49,8 @@ impl Client {
     /// # Errors
     /// [`LockError::Timeout`], or the error of the last request if the cache was unavailable until the end of the wait.
     pub async fn lock(&self, name: &str, ttl: Duration, wait: Duration) -> Result<LockGuard, LockError> {
-        let (owner, until) = (format!("{:032x}", random::bits128()), after(wait));
+        let owner = format!("{:032x}", random::bits128());
+        let until = after(wait);
         loop {
             // The TTL counts from the request, so a long wait at the server would use it up.
             let sent = Instant::now();

@@ -225,7 +225,8 @@ impl<D: MirrorDestination> Mirror<D> {
 
     /// Mirrors the next batch of changes. Returns `false` if a full copy is needed.
     async fn mirror_next_batch(&self, changes: &mut ChangeStream) -> Result<bool, D::Error> {
-        let (mut keys, mut in_sync) = (KeyBatch::new(), true);
+        let mut keys = KeyBatch::new();
+        let mut in_sync = true;
         let mut next = Some(changes.receive().await?);
         while let Some(event) = next {
             in_sync &= add_event_key(event, &mut keys, D::RESOLVES_CONFLICTS)?;
@@ -354,7 +355,8 @@ impl<D: MirrorDestination> Mirror<D> {
 /// Returns a page of the keys in a client's namespace.
 async fn scan(of: &Client, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
     let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
-    let (namespace, prefix) = (encode(of.namespace.as_bytes()), encode(prefix.as_bytes()));
+    let namespace = encode(of.namespace.as_bytes());
+    let prefix = encode(prefix.as_bytes());
     let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
     let page: ScanPage = of.call(&ApiRequest::new(Method::GET, path)).await?.parse()?;
     let keys = page.entries.into_iter().filter_map(|entry| decode_key(entry.key, entry.key_b64));

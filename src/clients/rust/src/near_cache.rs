@@ -111,7 +111,8 @@ impl NearCache {
     /// # Errors
     /// As for [`Client::get`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<NearRead, ClientError> {
-        let (shared, key) = (&self.shared, key.as_ref());
+        let shared = &self.shared;
+        let key = key.as_ref();
         if let Some(read) = shared.read(key) {
             return Ok(read);
         }

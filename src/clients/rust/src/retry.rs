@@ -193,7 +193,9 @@ impl Client {
     ) -> Result<(String, HeaderMap, T), ClientError> {
         let deadline = Instant::now() + request.timeout.unwrap_or(self.timeout);
         let endpoints = self.router.endpoints(request.key.as_deref());
-        let (mut rejected, mut unreachable, mut unknown) = (None, None, None);
+        let mut rejected = None;
+        let mut unreachable = None;
+        let mut unknown = None;
         for (tried, endpoint) in endpoints.iter().enumerate() {
             let left = deadline.saturating_duration_since(Instant::now());
             let time = attempt_timeout(request, left, endpoints.len() - tried);

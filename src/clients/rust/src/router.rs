@@ -95,7 +95,8 @@ impl SlotRouter {
     }
 
     fn spawn_refresh(&self) {
-        let (cache, client) = (self.cache.clone(), self.client.clone());
+        let cache = self.cache.clone();
+        let client = self.client.clone();
         tokio::spawn(async move {
             let response = client.call(&ApiRequest::new(Method::GET, "/v1/cluster")).await;
             // If the request fails, keep the cached topology.
@@ -167,7 +168,8 @@ mod tests {
     async fn slot_leader_is_tried_first() {
         let router = router();
         assert!(slot_of(b"foo") > 8191 && slot_of(b"") == 0);
-        let (foo, empty) = (router.endpoints(Some(b"foo")), router.endpoints(Some(b"")));
+        let foo = router.endpoints(Some(b"foo"));
+        let empty = router.endpoints(Some(b""));
         assert_eq!(foo, ["http://b:1", "http://a:1", "http://elsewhere:9"]);
         assert_eq!(empty, ["http://a:1", "http://b:1", "http://elsewhere:9"]);
         assert_eq!(router.endpoints(None), empty);

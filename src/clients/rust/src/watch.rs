@@ -364,7 +364,8 @@ impl EventConnection {
     /// client's boot clock. The request arrived after it was sent, and the node's clock may run fast, so the
     /// true time is this or later.
     fn to_boot_ns(&self, at_ms: i64) -> u64 {
-        let (after, before) = (at_ms.max(0) as u64, at_ms.min(0).unsigned_abs());
+        let after = at_ms.max(0) as u64;
+        let before = at_ms.min(0).unsigned_abs();
         let least = (after - after.div_ceil(CLOCK_DRIFT_PARTS)) * NS_PER_MS;
         let most = (before + before.div_ceil(CLOCK_DRIFT_PARTS)) * NS_PER_MS;
         (self.sent_ns + least).saturating_sub(most)

@@ -170,7 +170,8 @@ impl Backups {
         };
         let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
         task::spawn(async move { checkpoint.read(&pages).await });
-        let (writer, head) = (BackupWriter::default(), Some(json(&head)));
+        let writer = BackupWriter::default();
+        let head = Some(json(&head));
         Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
     }
 
@@ -386,7 +387,8 @@ impl ClusterCheckpoint {
                     kept_alive_at = Instant::now();
                 }
                 let request = PageRequest { from: start, last };
-                let (started, before) = (Instant::now(), self.backups.storage.entries_written());
+                let started = Instant::now();
+                let before = self.backups.storage.entries_written();
                 let page = self.backups.checkpoint_page(&self.views[&group], request).await;
                 from = page.as_ref().ok().and_then(|page| page.next);
                 if pages.send(page).await.is_err() {

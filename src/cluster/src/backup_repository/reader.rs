@@ -152,7 +152,8 @@ impl BackupKeys {
         let missing = |reason: String| BackupStorageError::Damaged { name: name.to_owned(), reason };
         let backup = all.iter().find(|backup| backup.name == name);
         let backup = backup.ok_or_else(|| missing("there is no such backup".into()))?;
-        let (head, mut bytes_total) = (&backup.head, backup.bytes);
+        let head = &backup.head;
+        let mut bytes_total = backup.bytes;
         let base = match &head.based_on {
             None => None,
             Some(id) => {

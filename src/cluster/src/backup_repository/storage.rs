@@ -118,7 +118,8 @@ impl BackupStorage {
     /// If the storage cannot be read.
     pub async fn list_with_damaged(&self) -> BackupResult<(Vec<StoredBackup>, Vec<DamagedBackup>)> {
         let files = self.files().await?;
-        let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut damaged = Vec::new();
         for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(EXTENSION)) {
             match self.head(&name).await {
                 Ok(head) => backups.push(StoredBackup { name, bytes, head }),
@@ -157,7 +158,8 @@ impl BackupStorage {
     }
 
     async fn head(&self, name: &str) -> BackupResult<BackupHead> {
-        let (mut reader, mut file) = (BackupReader::default(), self.open(name).await?);
+        let mut reader = BackupReader::default();
+        let mut file = self.open(name).await?;
         let damaged = |reason: String| BackupStorageError::Damaged { name: name.to_owned(), reason };
         while let Some(chunk) = file.next().await? {
             reader.push(&chunk);
@@ -211,10 +213,12 @@ impl BackupStorage {
 fn name_of(head: &BackupHead) -> String {
     let seconds = i64::try_from(head.taken_ms / 1000).unwrap_or_default();
     let time = time::OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let year = time.year();
+    let month = u8::from(time.month());
+    let day = time.day();
     let (hour, minute, second) = time.to_hms();
-    let (kind, id) =
-        (if head.based_on.is_some() { "incremental" } else { "full" }, head.id.get(..4).unwrap_or_default());
+    let kind = if head.based_on.is_some() { "incremental" } else { "full" };
+    let id = head.id.get(..4).unwrap_or_default();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z-{kind}-{id}{EXTENSION}")
 }
 

@@ -36,8 +36,11 @@ impl Source {
     }
 
     fn set(&mut self, key: u32, value: &str) {
-        let (key, value) = (Key::new(0, format!("key:{key}").as_bytes()).unwrap(), value.to_owned().into());
-        let (content, expiry, condition) = (Content::Text, Expiry::Never, Condition::None);
+        let key = Key::new(0, format!("key:{key}").as_bytes()).unwrap();
+        let value = value.to_owned().into();
+        let content = Content::Text;
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         self.apply(Command::Set(Set { key, value, content, expiry, condition }));
     }
 
@@ -59,7 +62,8 @@ impl Source {
             libraries: Vec::new(),
             versions: vec![SavedSlots { first: 0, last: SLOTS - 1, version: self.map.version() }],
         };
-        let (mut frames, mut keys) = (vec![BackupFrame::Head(json(&head))], 0);
+        let mut frames = vec![BackupFrame::Head(json(&head))];
+        let mut keys = 0;
         let mut writer = PageWriter::new(CHUNK_BYTES);
         for first in (0..SLOTS).step_by(4096) {
             let mut from = Some(Position::start_of(first));
@@ -87,7 +91,8 @@ impl Source {
 
     /// Returns the keys of a backup with their values, in order.
     async fn read(&self, name: &str) -> BackupResult<Vec<(String, String)>> {
-        let (storage, mut found) = (self.storage(), Vec::new());
+        let storage = self.storage();
+        let mut found = Vec::new();
         let (_, mut keys) = BackupKeys::open(&storage, &storage.list().await?, name).await?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         while let Some(some) = keys.next().await? {
@@ -114,7 +119,8 @@ async fn full_and_incremental_backups_round_trip() {
     let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
     assert!(incremental.bytes < full.bytes, "{} and {}", incremental.bytes, full.bytes);
     assert_eq!((full.keys, incremental.keys), (300, 250));
-    let (old, new) = (source.read(&full.name).await.unwrap(), source.read(&incremental.name).await.unwrap());
+    let old = source.read(&full.name).await.unwrap();
+    let new = source.read(&incremental.name).await.unwrap();
     assert!(old.len() == 300 && old.iter().all(|(_, value)| value == "old"));
     assert_eq!(new.iter().filter(|(_, value)| value == "new").count(), 50);
     assert_eq!(new.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len(), 250);
@@ -123,7 +129,8 @@ async fn full_and_incremental_backups_round_trip() {
 #[tokio::test]
 async fn incremental_backup_merges_large_values() {
     let mut source = Source::new();
-    let (old, new) = ("o".repeat(3 << 19), "n".repeat(3 << 19));
+    let old = "o".repeat(3 << 19);
+    let new = "n".repeat(3 << 19);
     for key in 0..3 {
         source.set(key, &old);
     }
@@ -237,7 +244,9 @@ async fn check_reports_every_key_and_the_bytes_of_both_backups() {
     let storage = source.storage();
     let (_, keys) =
         BackupKeys::open(&storage, &storage.list().await.unwrap(), &incremental.name).await.unwrap();
-    let (total, mut seen, mut read) = (keys.bytes_total(), 0, 0);
+    let total = keys.bytes_total();
+    let mut seen = 0;
+    let mut read = 0;
     keys.check(|batch, bytes| (seen, read) = (seen + batch.len(), bytes)).await.unwrap();
     assert_eq!((seen, total), (2, full.bytes + incremental.bytes));
     assert!(read > full.bytes && read <= total, "{read} of {total}");

@@ -43,7 +43,8 @@ pub async fn save_observed(
     mut stream: impl Stream<Item = std::io::Result<Bytes>> + Unpin,
     observe: impl FnMut(&BackupFrame),
 ) -> BackupResult<SavedBackup> {
-    let (mut reader, mut writing) = (BackupReader::default(), None);
+    let mut reader = BackupReader::default();
+    let mut writing = None;
     let saved = copy(storage, &mut stream, &mut reader, &mut writing, observe).await;
     let Some((name, writer)) = writing else { return Err(saved.err().unwrap_or_else(interrupted)) };
     match saved {
@@ -67,7 +68,10 @@ async fn copy(
 ) -> BackupResult<(BackupHead, BackupEnd, u64)> {
     let damaged =
         |error: &dyn std::fmt::Display| BackupStorageError::Cluster(format!("invalid response: {error}"));
-    let (mut head, mut end, mut bytes, mut before) = (None, None, 0, Vec::new());
+    let mut head = None;
+    let mut end = None;
+    let mut bytes = 0;
+    let mut before = Vec::new();
     while let Some(chunk) = stream.next().await {
         let chunk = chunk.map_err(|error| BackupStorageError::Cluster(error.to_string()))?;
         reader.push(&chunk);

@@ -60,7 +60,8 @@ impl ConsistencyChecks {
         });
         let operation = recorded.await?;
         if operation.id == new.id {
-            let (checks, id) = (self.clone(), new.id);
+            let checks = self.clone();
+            let id = new.id;
             self.operations.spawn(&operation, async move { checks.check_all(Some(&id)).await });
         }
         Ok(operation)
@@ -68,7 +69,8 @@ impl ConsistencyChecks {
 
     /// Background task that checks all groups every `verify-interval`, while this node leads the meta group.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (storage, started_ms) = (self.node.storage(), wall_ms());
+        let storage = self.node.storage();
+        let started_ms = wall_ms();
         loop {
             sleep(VERIFY_DUE_INTERVAL).await;
             let Some(metadata) = self.node.metadata_store().get().filter(|_| storage.leads(META_GROUP))

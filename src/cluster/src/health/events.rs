@@ -169,7 +169,8 @@ impl Events {
 
     /// Returns the events that this node must report. Without earlier facts, those that other nodes know too are no news.
     fn changes(&self, before: Option<Facts>, now: &mut Facts, metadata: &ClusterMetadata) -> Vec<Event> {
-        let (is_first, mut before) = (before.is_none(), before.unwrap_or_default().0);
+        let is_first = before.is_none();
+        let mut before = before.unwrap_or_default().0;
         let mut events = Vec::new();
         let mut report = |fact: &Fact, text: &Option<String>| {
             if let Some(text) = text.clone().filter(|_| self.reports(fact.reporter, metadata)) {
@@ -207,7 +208,8 @@ impl Events {
     }
 
     fn facts(&self, metadata: &ClusterMetadata) -> Facts {
-        let (mut facts, me) = (Facts::default(), self.storage.id);
+        let mut facts = Facts::default();
+        let me = self.storage.id;
         facts.add_metadata(metadata);
         for group in self.storage.replicas.all() {
             facts.add_replica(me, &group);
@@ -310,7 +312,8 @@ impl Facts {
     }
 
     fn add_replica(&mut self, me: NodeId, replica: &Group) {
-        let (view, group) = (replica.status().view(false), replica.id());
+        let view = replica.status().view(false);
+        let group = replica.id();
         if !view.summary.voters.is_empty() {
             let began = format!("Group {group} has the {} now.", named("voter", &view.summary.voters));
             self.add("membership", Reporter::Leader(group), began, None);

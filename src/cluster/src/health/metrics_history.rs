@@ -70,7 +70,8 @@ impl MetricsHistory {
     }
 
     async fn record(&self) {
-        let (mut before, mut removed) = (self.sample(), BTreeMap::new());
+        let mut before = self.sample();
+        let mut removed = BTreeMap::new();
         loop {
             let at_ms = end_of_period().await;
             let now = self.sample();
@@ -86,7 +87,8 @@ impl MetricsHistory {
     /// Counts the keys of each replica, and those removed since `totals`, which it updates. The totals of a replica that is behind
     /// jump when it catches up, so they are not used.
     fn count_keys(&self, totals: &mut BTreeMap<GroupId, [u64; 2]>) -> Vec<(GroupId, bool, KeyCounts)> {
-        let (before, mut replicas) = (std::mem::take(totals), Vec::new());
+        let before = std::mem::take(totals);
+        let mut replicas = Vec::new();
         for group in self.storage.data_groups() {
             let stats = group.map().read().stats();
             let now = [stats.evicted_total, stats.expired_total];
@@ -344,7 +346,8 @@ mod tests {
             metrics: period(number * PERIOD_MS, 1),
             replicas: replicas.clone(),
         };
-        let (mut first, mut joined) = (Periods::default(), Periods::default());
+        let mut first = Periods::default();
+        let mut joined = Periods::default();
         first.add((1..=3).map(large).collect(), 3 * PERIOD_MS);
         assert_eq!([(); 3].map(|()| copy(&mut joined, &first, 3)), [2, 1, 0]);
     }

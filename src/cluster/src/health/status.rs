@@ -235,7 +235,8 @@ impl Status {
     pub async fn cluster(&self) -> Result<ClusterView> {
         let metadata = self.requests.router.require_metadata()?;
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
-        let (nodes, mut groups) = (nodes?, groups?);
+        let nodes = nodes?;
+        let mut groups = groups?;
         // A leader notices a failure only after some heartbeats, but a script asks about the next node at once.
         let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
         for view in &mut groups {
@@ -264,7 +265,8 @@ impl Status {
         let is_waiting = if self.storage.cluster_id().is_none() {
             self.storage.bootstrap_wait.lock().is_some()
         } else {
-            let (missing, nodes) = (self.storage.unreachable_peers().len(), self.storage.peers().len() + 1);
+            let missing = self.storage.unreachable_peers().len();
+            let nodes = self.storage.peers().len() + 1;
             let is_leaderless =
                 || self.storage.replicas.all().iter().any(|group| group.status().leader().is_none());
             let is_needed = 2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless();
@@ -281,7 +283,8 @@ impl Status {
         if ready {
             self.is_new.store(false, Ordering::Relaxed);
         }
-        let (ok, detail) = (awaited.is_none(), awaited.unwrap_or_else(|| "none to take over".to_owned()));
+        let ok = awaited.is_none();
+        let detail = awaited.unwrap_or_else(|| "none to take over".to_owned());
         checks.push(ReadyCheck { name: "replicas".to_owned(), ok, detail });
         ReadyView { ready, checks }
     }

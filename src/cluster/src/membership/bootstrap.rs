@@ -121,7 +121,8 @@ impl Bootstrap {
 
     /// Describes the result of a round of probes. Returns `None` if this node needs no other.
     fn describe_wait(&self, fresh: &BTreeMap<NodeId, Applicant>, missing: &[String]) -> Option<String> {
-        let (expected, found) = (self.storage.config().bootstrap_expect, fresh.len());
+        let expected = self.storage.config().bootstrap_expect;
+        let found = fresh.len();
         let coordinator = fresh.keys().next().copied().unwrap_or(self.storage.id);
         let goal = match expected {
             1.. if self.may_have_cluster(missing) => {
@@ -154,7 +155,8 @@ impl Bootstrap {
             self.storage.id,
             other.spec.peer
         );
-        let (ours, theirs) = (self.storage.config().bootstrap_expect, other.bootstrap_expect);
+        let ours = self.storage.config().bootstrap_expect;
+        let theirs = other.bootstrap_expect;
         if other.spec.id == self.storage.id {
             // The seed is this node under another name.
             Ok(None)
@@ -383,7 +385,8 @@ impl Bootstrap {
         if self.storage.cluster_id().is_none() {
             return ProbeResponse::Fresh(self.applicant());
         }
-        let (node, store) = (applicant.spec.id, applicant.store.as_str());
+        let node = applicant.spec.id;
+        let store = applicant.store.as_str();
         let initial_node = self.storage.identity.lock().identity.cluster.as_ref().and_then(|cluster| {
             cluster.bootstrap.as_ref().and_then(|plan| plan.initial_nodes.get(&node).cloned())
         });

@@ -170,7 +170,8 @@ impl Membership {
             Ok(MetadataChange::Write(manual))
         };
         let manual = self.metadata.update(record).await?;
-        let (membership, id) = (self.clone(), operation.id.clone());
+        let membership = self.clone();
+        let id = operation.id.clone();
         self.operations.spawn(&operation, async move {
             let result = membership.execute_change(&replica, change, &id).await;
             if let Some(manual) = manual {
@@ -571,7 +572,8 @@ fn check_addition(metadata: &ClusterMetadata, group: GroupId, change: GroupChang
 /// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
 /// are left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
-    let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.status().voters());
+    let named = metadata.groups.get(&group.id())?;
+    let mut replicas = group.status().voters();
     if *named != replicas {
         replicas.extend(group.status().summary().learners.into_iter().filter(|node| named.contains(node)));
     }
@@ -599,7 +601,8 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
     if !voters.contains(&node) {
         return Ok(());
     }
-    let (rest, healthy) = (voters.len() - 1, view.healthy_voters().filter(|&voter| voter != node).count());
+    let rest = voters.len() - 1;
+    let healthy = view.healthy_voters().filter(|&voter| voter != node).count();
     if rest > 0 && healthy > rest / 2 {
         return Ok(());
     }

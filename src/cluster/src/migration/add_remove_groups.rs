@@ -217,7 +217,8 @@ impl Migration {
         let kept = metadata.groups.keys().copied().rev().max_by_key(|&group| table.slots_of(group).len());
         let operation = self.operations.create("merge-groups", kept, None);
         self.record_migration_start(&operation).await?;
-        let (migration, started) = (self.clone(), operation.clone());
+        let migration = self.clone();
+        let started = operation.clone();
         self.operations.spawn(&operation, async move {
             for &group in metadata.groups.keys().filter(|&&group| Some(group) != kept) {
                 migration.empty_and_close(&started, &metadata, group, |_| kept.into_iter().collect()).await?;

@@ -150,7 +150,8 @@ impl SlotCopier {
         to: GroupId,
         slots: &SlotSet,
     ) -> Result<MigratedSlots> {
-        let (from, id) = (replica.id(), TxnId(random::bits128()));
+        let from = replica.id();
+        let id = TxnId(random::bits128());
         let bytes = if self.is_disk_idle() {
             migration_idle_step_bytes(self.requests.router.storage.config().memory_max)
         } else {
@@ -335,7 +336,8 @@ impl<'a> Destination<'a> {
         let mut large = Vec::new();
         let read = |rest| self.read(followed, rest);
         let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());
-        let (mut throttle, mut in_flight) = (CopyThrottle::begin(self.copier), FuturesUnordered::new());
+        let mut throttle = CopyThrottle::begin(self.copier);
+        let mut in_flight = FuturesUnordered::new();
         let mut time_ms = self.time_ms;
         loop {
             tokio::select! {
@@ -369,8 +371,10 @@ impl<'a> Destination<'a> {
         let Some(from) = rest else { return Ok(None) };
         let bytes =
             if self.copier.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
-        let (map, slots, id, ahead_ms) =
-            (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
+        let map = followed.frozen_view();
+        let slots = followed.slots().clone();
+        let id = self.id;
+        let ahead_ms = self.ahead_ms;
         let read = blocking::run(move || {
             let (keys, rest) = map.migration_source().copy_chunk(&slots, from, bytes);
             let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
@@ -403,7 +407,8 @@ impl<'a> Destination<'a> {
         batches
             .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
         try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
-        let (id, taken) = (self.id, slots.clone());
+        let id = self.id;
+        let taken = slots.clone();
         let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
@@ -413,7 +418,8 @@ impl<'a> Destination<'a> {
 }
 
 fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
-    let (mut chunks, mut size) = (Vec::new(), bytes);
+    let mut chunks = Vec::new();
+    let mut size = bytes;
     for copied in keys {
         // A value that fills a chunk gets one of its own.
         if size.max(copied.bytes()) >= bytes {

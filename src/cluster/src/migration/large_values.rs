@@ -70,7 +70,8 @@ impl SentCollections {
                 now_ms.is_some_and(|now_ms| deadline.saturating_sub(now_ms) < MIGRATION_SHORT_TTL_MS)
             };
             let lacks_deadline = entry.deadline.take_if(is_near).is_some();
-            let (view, version) = (FrozenViews::new_id(), entry.version);
+            let view = FrozenViews::new_id();
+            let version = entry.version;
             let data = Frozen::Value { key: key.clone(), version, value: value.clone() };
             // Such a view has no pieces, and is never refused.
             let clone = FrozenView::new(Purpose::Migration, self.source, data, |_, _| Ok(Bytes::new()));

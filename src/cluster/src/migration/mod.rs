@@ -112,12 +112,15 @@ impl Migration {
         target: impl Fn(&ClusterMetadata) -> SlotTable,
     ) -> Result<()> {
         let started = Instant::now();
-        let (mut moved, mut since) = (0, started);
-        let (mut long_steps, mut moved_bytes) = (0, 0);
+        let mut moved = 0;
+        let mut since = started;
+        let mut long_steps = 0;
+        let mut moved_bytes = 0;
         let mut left_before = u32::MAX;
         loop {
             let (metadata, _) = self.metadata.read().await?;
-            let (table, target) = (metadata.table(), target(&metadata));
+            let table = metadata.table();
+            let target = target(&metadata);
             let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
             let left = table.distance(&target) as u32;
             // A long step may have succeeded after its call timed out.
@@ -197,7 +200,8 @@ impl Migration {
             let usage = replica.map().read().view().count(&slots.spans()).unwrap_or_default();
             usage.values().map(|usage| usage.bytes).sum::<u64>()
         };
-        let (before, bytes_before) = (slots.clone(), bytes_of(&slots));
+        let before = slots.clone();
+        let bytes_before = bytes_of(&slots);
         let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
         self.metadata
             .update(|metadata| {

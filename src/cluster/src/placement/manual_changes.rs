@@ -14,7 +14,8 @@ pub(crate) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: 
     }
     let kept = after.balanced_table().slots_of(to);
     let lost = moved.without(&kept).len();
-    let (owned, share) = (after.table().slots_of(to).len(), kept.len());
+    let owned = after.table().slots_of(to).len();
+    let share = kept.len();
     (lost > 0).then(|| {
         format!(
             "group {to} would own {owned} slots and its share is {share}, so {lost} of these would move again"

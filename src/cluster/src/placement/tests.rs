@@ -199,7 +199,8 @@ fn leaders_spread_between_nodes_that_share_no_group() {
 fn flapping_node_takes_longer_to_settle() {
     let minute = 60_000;
     let mut node = Uptime::new(true, 0);
-    let (mut steady, mut was_steady) = (Vec::new(), false);
+    let mut steady = Vec::new();
+    let mut was_steady = false;
     for now_ms in (0..10 * minute).step_by(1000) {
         node.record(now_ms / 8000 % 2 == 0, now_ms);
         let is_steady = node.is_settled(now_ms);
@@ -225,7 +226,8 @@ proptest! {
             &zones.iter().map(String::as_str).collect::<Vec<_>>(),
             &groups.iter().map(Vec::as_slice).collect::<Vec<_>>(),
         );
-        let (loads, are_empty) = (cluster.groups.values_mut().zip(&sizes), sizes.iter().all(|&bytes| bytes == 0));
+        let loads = cluster.groups.values_mut().zip(&sizes);
+        let are_empty = sizes.iter().all(|&bytes| bytes == 0);
         loads.for_each(|(group, &bytes)| group.load.bytes = bytes);
         if let Some(node) = cluster.nodes.get_mut(&lost) {
             node.trust = NodeTrust::Lost;

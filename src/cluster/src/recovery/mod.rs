@@ -51,7 +51,8 @@ impl OfflineNode {
             directory",
             identity.node
         );
-        let (log_of, snapshots_of) = (data_dir.to_owned(), data_dir.join("snapshots"));
+        let log_of = data_dir.to_owned();
+        let snapshots_of = data_dir.join("snapshots");
         // With another boot id, the log would assume that a power loss has taken its unsynced entries.
         let options = WalOptions { boot_id: boot_id(), ..WalOptions::default() };
         let log = blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, options)));

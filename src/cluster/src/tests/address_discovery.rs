@@ -29,7 +29,8 @@ async fn assert_all_know_all(cluster: &TestCluster) {
         cluster.ready(node).await;
     }
     let knows = |node: NodeId, other: NodeId| {
-        let (parts, other) = (&cluster.at(node).control, &cluster.at(other).control);
+        let parts = &cluster.at(node).control;
+        let other = &cluster.at(other).control;
         let written = parts.requests.router.metadata().and_then(|metadata| {
             metadata.nodes.get(&other.storage.id).map(|record| record.spec(other.storage.id))
         });

@@ -18,7 +18,8 @@ use super::harness::LONG;
 /// Returns the values in a backup that is taken now.
 async fn values(single: &SingleNode) -> BTreeSet<Vec<u8>> {
     let mut backup = single.node.backups().start(None, within(LONG)).await.unwrap();
-    let (mut reader, mut values) = (BackupReader::default(), BTreeSet::new());
+    let mut reader = BackupReader::default();
+    let mut values = BTreeSet::new();
     let mut pages = PageReader::default();
     while let Some(bytes) = backup.next().await {
         reader.push(&bytes);
@@ -39,7 +40,8 @@ async fn backup_never_contains_a_partial_transaction() {
     let single = SingleNode::start().await;
     let has_ended = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (node, has_ended) = (single.node.clone(), has_ended.clone());
+        let node = single.node.clone();
+        let has_ended = has_ended.clone();
         tokio::spawn(async move {
             let mut count = 0;
             while !has_ended.load(Ordering::Relaxed) {

@@ -30,8 +30,9 @@ impl Handler for Left {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_falls_back_to_another_seed() {
-    let (listen, net, heartbeat_interval) =
-        (any_local_addr(), Net::Tcp, quorate_net::limits::peer_heartbeat_interval(50));
+    let listen = any_local_addr();
+    let net = Net::Tcp;
+    let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(50);
     let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval })
         .await
         .unwrap();

@@ -216,7 +216,8 @@ async fn failed_log_stops_the_node_without_data_loss() {
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let failing = cluster.leader(group).await;
     std::fs::remove_dir_all(cluster.dir(failing).join("log")).unwrap();
-    let (mut acknowledged, deadline) = (None, tokio::time::Instant::now() + LONG);
+    let mut acknowledged = None;
+    let deadline = tokio::time::Instant::now() + LONG;
     // Until it stops, the node may forward writes to the next leader, where they succeed.
     for round in 0u32.. {
         let mut value = round.to_be_bytes().to_vec();

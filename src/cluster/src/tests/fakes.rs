@@ -153,7 +153,9 @@ pub(super) fn append(name: &str, suffix: &str) -> Command {
 }
 
 pub(super) fn set(name: &str, value: String) -> Command {
-    let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+    let content = Content::Octets;
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     Command::Set(Set { key: key(name), value: value.into(), content, expiry, condition })
 }
 

@@ -34,12 +34,15 @@ impl Origin {
 }
 
 fn read(name: &str) -> Read {
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let consistency = Consistency::Linearizable;
+    let part = ValuePart::Full;
     Read { key: key(name), consistency, max_staleness: None, part }
 }
 
 fn value(name: &str, value: u64, tags: &[&str]) -> Set {
-    let (key, value, expiry) = (key(name), value.to_string().into(), Expiry::Never);
+    let key = key(name);
+    let value = value.to_string().into();
+    let expiry = Expiry::Never;
     let content = Content::Octets.tagged(Tags::of(tags).unwrap());
     Set { key, value, content, expiry, condition: Condition::None }
 }
@@ -61,7 +64,8 @@ async fn get(node: &ClusterNode, name: &str, origin: &Origin, takes_ms: u64) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_misses_fetch_from_the_origin_once() {
-    let (cluster, origin) = (TestCluster::start().await, Origin::default());
+    let cluster = TestCluster::start().await;
+    let origin = Origin::default();
     origin.value.store(7, SeqCst);
     let readers = (0..300).map(|reader| get(cluster.at(reader % 3 + 1), "k", &origin, 50));
     assert!(join_all(readers).await.into_iter().all(|value| value == Some(7)));
@@ -76,9 +80,11 @@ async fn concurrent_misses_fetch_from_the_origin_once() {
 /// A reader that abandons its fill lease blocks the others only until the lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn abandoned_fill_lease_expires() {
-    let (cluster, origin) = (TestCluster::start().await, Origin::default());
+    let cluster = TestCluster::start().await;
+    let origin = Origin::default();
     let started = Instant::now();
-    let (took, refresh) = (Duration::from_millis(300), Duration::ZERO);
+    let took = Duration::from_millis(300);
+    let refresh = Duration::ZERO;
     let options = FillOptions { lease_ttl: took, wait_until: started, refresh };
     let (_, lease) =
         cluster.at(1).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap();
@@ -185,14 +191,20 @@ async fn check_no_stale_fill(gone: Removal) {
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _running = ONE_AT_A_TIME.lock().await;
     let cluster = Arc::new(TestCluster::start().await);
-    let (origin, floor) = (Arc::new(Origin::default()), Arc::new(AtomicU64::new(0)));
-    let (is_done, hits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let origin = Arc::new(Origin::default());
+    let floor = Arc::new(AtomicU64::new(0));
+    let is_done = Arc::new(AtomicBool::new(false));
+    let hits = Arc::new(AtomicUsize::new(0));
     let reader = |id: u64| {
-        let (cluster, origin, floor) = (cluster.clone(), origin.clone(), floor.clone());
-        let (is_done, hits) = (is_done.clone(), hits.clone());
+        let cluster = cluster.clone();
+        let origin = origin.clone();
+        let floor = floor.clone();
+        let is_done = is_done.clone();
+        let hits = hits.clone();
         tokio::spawn(async move {
             while !is_done.load(SeqCst) {
-                let (least, fetches) = (floor.load(SeqCst), origin.fetches.load(SeqCst));
+                let least = floor.load(SeqCst);
+                let fetches = origin.fetches.load(SeqCst);
                 let value = get(cluster.at(id % 3 + 1), "k", &origin, id).await;
                 assert!(value.is_none_or(|value| value >= least), "{value:?} came after {least} was set");
                 hits.fetch_add(usize::from(fetches == origin.fetches.load(SeqCst)), SeqCst);

@@ -45,7 +45,8 @@ async fn follower_never_returns_a_key_after_its_deadline() {
 async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     let cluster = TestCluster::start().await;
     let follower = follower_of(&cluster, 1).await;
-    let (locked, other) = (name_in(follower, 1), name_in(follower, 3));
+    let locked = name_in(follower, 1);
+    let other = name_in(follower, 3);
     for name in [&locked, &other] {
         write(follower, set(name, "old")).await.unwrap();
     }
@@ -63,7 +64,8 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
 async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     let cluster = TestCluster::start().await;
     let node = follower_of(&cluster, 1).await;
-    let (written, other) = (name_in(node, 1), name_in(node, 3));
+    let written = name_in(node, 1);
+    let other = name_in(node, 3);
     for name in [&written, &other] {
         prepare(node, TxnId(1), &key(name)).await;
     }
@@ -116,7 +118,8 @@ fn numbers(found: Vec<Result<ReadOk>>) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn reads_in_several_groups_see_continuous_writes_in_order() {
     let cluster = TestCluster::start().await;
-    let (a, b) = (name_in(cluster.at(1), 1), name_in(cluster.at(1), 2));
+    let a = name_in(cluster.at(1), 1);
+    let b = name_in(cluster.at(1), 2);
     let writer = async {
         for value in 1..u64::MAX {
             for name in [&a, &b] {

@@ -18,7 +18,8 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
             TestCluster::of(2, |config| (config.groups, config.replication_factor) = (groups, 1)).await;
         let group = cluster.at(1).group_of(&key("large")).unwrap();
         let (owner, other) = if cluster.at(1).storage().has_replica(group) { (1, 2) } else { (2, 1) };
-        let (owner, other) = (cluster.at(owner), cluster.at(other));
+        let owner = cluster.at(owner);
+        let other = cluster.at(other);
         let retained = || owner.control.storage.views.retained_bytes() as usize;
         let set = |value, content| {
             Command::Set(Set {

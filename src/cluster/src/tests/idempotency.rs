@@ -27,11 +27,14 @@ async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: C
 /// move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_counter_counts_each_request_once() {
-    let (cluster, is_done, sum) =
-        (Arc::new(TestCluster::start().await), Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let cluster = Arc::new(TestCluster::start().await);
+    let is_done = Arc::new(AtomicBool::new(false));
+    let sum = Arc::new(AtomicU64::new(0));
     let clients: Vec<_> = (0..4u64)
         .map(|client| {
-            let (cluster, is_done, sum) = (cluster.clone(), is_done.clone(), sum.clone());
+            let cluster = cluster.clone();
+            let is_done = is_done.clone();
+            let sum = sum.clone();
             tokio::spawn(async move {
                 for number in 0.. {
                     if is_done.load(SeqCst) {

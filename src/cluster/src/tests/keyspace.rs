@@ -19,13 +19,15 @@ use crate::ClusterNode;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 fn scan(scope: Scope, cursor: u64, limit: usize) -> Scan {
-    let (namespace, consistency) = (DEFAULT_NAMESPACE, Consistency::Linearizable);
+    let namespace = DEFAULT_NAMESPACE;
+    let consistency = Consistency::Linearizable;
     Scan { namespace, scope, cursor, limit, values: false, consistency }
 }
 
 /// Returns every page of a scan.
 async fn pages(node: &ClusterNode, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<ScanPage> {
-    let (mut pages, mut cursor) = (Vec::new(), 0);
+    let mut pages = Vec::new();
+    let mut cursor = 0;
     loop {
         let page = node.scan_prefix(scan(scope, cursor, limit), prefix, within(PATIENCE)).await.unwrap();
         cursor = page.next;
@@ -167,9 +169,11 @@ async fn scan_on_any_node_sees_acknowledged_writes() {
     let cluster = TestCluster::start().await;
     for round in 0..20 {
         let name = format!("key:{round}");
-        let (writer, reader) = (cluster.at(round % 3 + 1), cluster.at((round + 1) % 3 + 1));
+        let writer = cluster.at(round % 3 + 1);
+        let reader = cluster.at((round + 1) % 3 + 1);
         harness::write(writer, harness::set(&name, "v")).await.unwrap();
-        let (count, found) = (counted(reader, Scope::All).await, names(reader, Scope::All, b"").await);
+        let count = counted(reader, Scope::All).await;
+        let found = names(reader, Scope::All, b"").await;
         assert_eq!((count, found), (Ok(1), vec![key(&name)]));
         harness::write(writer, delete(&name)).await.unwrap();
         assert_eq!(names(reader, Scope::All, b"").await, Vec::<Key>::new());

@@ -10,12 +10,14 @@ use super::fakes::*;
 /// early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reopened_replica_waits_for_a_full_lease() {
-    let (shortest, lease) = (60, 600);
+    let shortest = 60;
+    let lease = 600;
     let single = SingleNode::with(|config| {
         (config.heartbeat, config.election_min, config.election_max) = (20, shortest, lease);
     })
     .await;
-    let (host, group) = (&single.control().storage.replicas, quorate_node::metadata::META_GROUP);
+    let host = &single.control().storage.replicas;
+    let group = quorate_node::metadata::META_GROUP;
     let lease = Duration::from_millis(lease);
     // Let the hold-off that began at startup expire first.
     tokio::time::sleep(lease).await;

@@ -38,7 +38,8 @@ fn lock_request(lock: &Key, owner: &str, ttl_ms: u64) -> LockAcquisition {
 }
 
 fn append(log: &Key, fence: u64) -> Command {
-    let (suffix, condition) = (Bytes::from(format!("{fence} ")), Condition::None);
+    let suffix = Bytes::from(format!("{fence} "));
+    let condition = Condition::None;
     Command::Append(Append { key: log.clone(), suffix, content: Content::Text, len_max: 1 << 20, condition })
 }
 
@@ -96,7 +97,8 @@ async fn fences_only_grow(lock: &str, log: &str) {
     for worker in workers {
         worker.await.unwrap();
     }
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let consistency = Consistency::Linearizable;
+    let part = ValuePart::Full;
     let read = Read { key: work.log.clone(), consistency, max_staleness: None, part };
     let found = cluster.at(1).read(read, within(LONG)).await.unwrap().entry.unwrap();
     let fences: Vec<u64> = std::str::from_utf8(&found.value)
@@ -112,13 +114,15 @@ async fn fences_only_grow(lock: &str, log: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fenced_write_is_atomic_with_the_lock_check() {
     let cluster = TestCluster::start().await;
-    let (node, lock) = (cluster.at(1), lock_key(0, b"a").unwrap());
+    let node = cluster.at(1);
+    let lock = lock_key(0, b"a").unwrap();
     let taken = node.locks().acquire(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
     let LockResult::Acquired(acquired) = taken else { panic!("{taken:?}") };
     for log in ["{lock:a}", "log"].map(key) {
         assert!(node.locks().release(&lock, "first", within(LONG)).await.is_ok());
         node.locks().acquire(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
-        let (watched, late) = (acquired.unchanged(&lock), vec![append(&log, acquired.fence)]);
+        let watched = acquired.unchanged(&lock);
+        let late = vec![append(&log, acquired.fence)];
         let late = node.locks().write_atomically(watched, late, within(LONG)).await.unwrap_err();
         assert_eq!(late.kind, ErrorKind::VersionMismatch);
     }

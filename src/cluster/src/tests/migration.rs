@@ -64,9 +64,11 @@ async fn slots_migrate_under_concurrent_writes() {
     let cluster = TestCluster::start().await;
     let stop = Arc::new(AtomicBool::new(false));
     let counting = (1..=3).map(|id| {
-        let (node, stop) = (cluster.at(id).clone(), stop.clone());
+        let node = cluster.at(id).clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
-            let (mut counts, mut newest) = (vec![0; COUNTERS], vec![0; COUNTERS]);
+            let mut counts = vec![0; COUNTERS];
+            let mut newest = vec![0; COUNTERS];
             for number in (0..COUNTERS).cycle() {
                 if stop.load(Ordering::Relaxed) {
                     break;
@@ -83,7 +85,8 @@ async fn slots_migrate_under_concurrent_writes() {
     let counting: Vec<_> = counting.collect();
     let third = SLOTS / 3;
     for round in 0..6u16 {
-        let (first, to) = (round % 3 * third, GroupId::from((round + 1) % 3 + 1));
+        let first = round % 3 * third;
+        let to = GroupId::from((round + 1) % 3 + 1);
         let node = cluster.at(u64::from(round % 3) + 1);
         // Meanwhile the source group loses and regains a replica.
         let from = GroupId::from(round % 3 + 1);
@@ -112,7 +115,8 @@ async fn slots_migrate_under_concurrent_writes() {
 #[ignore = "load: keeps every core busy"]
 async fn a_flush_while_slots_move_leaves_nothing_behind() {
     let cluster = TestCluster::start().await;
-    let (node, stop) = (cluster.at(1).clone(), Arc::new(AtomicBool::new(false)));
+    let node = cluster.at(1).clone();
+    let stop = Arc::new(AtomicBool::new(false));
     let moving = tokio::spawn({
         let stop = stop.clone();
         async move {
@@ -145,12 +149,14 @@ async fn migration_to_a_small_group_evicts_nothing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
-    let (from, slot) = (node.group_of(&keys[0]).unwrap(), keys[0].slot());
+    let from = node.group_of(&keys[0]).unwrap();
+    let slot = keys[0].slot();
     let to = from % 3 + 1;
     let (first, last) = node.control.requests.router.metadata().unwrap().table().slots_of(to).spans()[0];
     done(node, node.migration().move_slots((first + 1, last), from).await).await;
     for key in &keys {
-        let (value, content) = (bytes::Bytes::from(vec![b'v'; 20_000]), Content::Octets);
+        let value = bytes::Bytes::from(vec![b'v'; 20_000]);
+        let content = Content::Octets;
         // Only keys with a TTL are evictable.
         let expiry = Expiry::AfterMs(3_600_000);
         let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
@@ -170,9 +176,11 @@ async fn migration_to_a_small_group_evicts_nothing() {
 async fn versions_and_ttls_survive_migration() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
-    let (brief, absent) = (key("{tag}brief"), key("{tag}absent"));
+    let brief = key("{tag}brief");
+    let absent = key("{tag}absent");
     let set = |key: &Key, expiry, condition| {
-        let (value, content) = (bytes::Bytes::from_static(b"v"), Content::Octets);
+        let value = bytes::Bytes::from_static(b"v");
+        let content = Content::Octets;
         Command::Set(Set { key: key.clone(), value, content, expiry, condition })
     };
     // The migration must finish first, even on a loaded machine.
@@ -186,7 +194,8 @@ async fn versions_and_ttls_survive_migration() {
     done(node, node.migration().move_slots((brief.slot(), brief.slot()), to).await).await;
     until("the table shows the new owner", || node.group_of(&brief).unwrap() == to).await;
     let after = read(node, brief.clone(), Consistency::Linearizable).await.unwrap();
-    let (old, new) = (before.entry.clone().unwrap(), after.entry.unwrap());
+    let old = before.entry.clone().unwrap();
+    let new = after.entry.unwrap();
     assert_eq!((after.group, new.version, &new.value), (to, old.version, &old.value));
     for (key, read) in [(&brief, &before), (&absent, &was_absent)] {
         let done = harness::write(node, set(key, Expiry::Keep, read.unchanged())).await.unwrap();

@@ -83,7 +83,8 @@ async fn pipelines_keep_their_order_beside_locks_and_slot_migrations() {
             locker.write(locking.clone(), within(LONG)).await.unwrap();
         }
     });
-    let (reader, observed) = (cluster.at(3).clone(), ordered.clone());
+    let reader = cluster.at(3).clone();
+    let observed = ordered.clone();
     let reader = tokio::spawn(async move {
         loop {
             let mut later = 0;
@@ -120,7 +121,9 @@ async fn pipelines_keep_their_order_beside_locks_and_slot_migrations() {
 async fn pipelined_commands_see_earlier_ones_and_fail_individually() {
     let single = SingleNode::start().await;
     let keys = one_of_each_group(&single.node);
-    let (a, b, c) = (&keys[0], &keys[1], &keys[2]);
+    let a = &keys[0];
+    let b = &keys[1];
+    let c = &keys[2];
     let unmet = Txn::new(vec![(a.clone(), Condition::Absent)], vec![set(b, "lost")]);
     let script = [
         (get(c), "nil"),

@@ -28,8 +28,8 @@ struct Origin {
 
 impl Origin {
     async fn start() -> (Arc<Self>, LoaderSettings) {
-        let (origin, listener) =
-            (Arc::new(Self::default()), TcpListener::bind(any_local_addr()).await.unwrap());
+        let origin = Arc::new(Self::default());
+        let listener = TcpListener::bind(any_local_addr()).await.unwrap();
         let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
         let served = origin.clone();
         tokio::spawn(async move {

@@ -69,7 +69,8 @@ async fn group_without_quorum_does_not_block_healing() {
 async fn change_of_one_voter_is_one_log_entry() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(cluster.leader(1).await);
-    let (replica, gone) = (node.control.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
+    let replica = node.control.storage.replicas.get(1).unwrap();
+    let gone = node.id() % 3 + 1;
     until("every voter has responded", || {
         replica.status().view(false).replicas.iter().all(|voter| voter.healthy)
     })
@@ -83,7 +84,8 @@ async fn change_of_one_voter_is_one_log_entry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn learner_of_an_interrupted_addition_is_removed_but_a_requested_one_stays() {
     let mut cluster = TestCluster::with(|config| config.groups = 1).await;
-    let (requested, abandoned) = (cluster.join("").await, cluster.join("").await);
+    let requested = cluster.join("").await;
+    let abandoned = cluster.join("").await;
     let node = cluster.at(cluster.leader(1).await);
     node.membership().await_change(1, GroupChange::AddLearner(requested)).await.unwrap();
     let replica = node.control.storage.replicas.get(1).unwrap();

@@ -117,7 +117,8 @@ async fn node_without_a_replica_stops_waiting_for_a_paused_leader() {
     single.introduce(2, &listener.local_addr().unwrap().to_string());
     let (pause, is_paused) = watch::channel(false);
     tokio::spawn(relay(listener, leader.addr(), is_paused));
-    let (requests, batch) = (&single.control().requests, Batch::new(&[append("key", "x")]));
+    let requests = &single.control().requests;
+    let batch = Batch::new(&[append("key", "x")]);
     // Only a node that has been in contact can fail.
     let _ = requests.writer.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
 
@@ -173,7 +174,8 @@ async fn circular_leader_hints_end_at_the_deadline() {
     let [one, other] = [(2, 3), (3, 2)].map(|(node, hint)| {
         FakePeer::start(node, rpc::WRITE, move |_| written(&Err(Declined::NotLeader(Some(hint)))))
     });
-    let (one, other) = (one.await, other.await);
+    let one = one.await;
+    let other = other.await;
     single.introduce(2, &one.addr());
     single.introduce(3, &other.addr());
     let deadline = within(SECOND);
@@ -226,7 +228,8 @@ async fn read_with_lost_response_is_retried() {
 async fn failed_read_has_no_write_outcome() {
     let single = SingleNode::start().await;
     single.introduce(2, DEAD_ADDR);
-    let (consistency, query) = (Consistency::Lease, one_key());
+    let consistency = Consistency::Lease;
+    let query = one_key();
     let read = GroupRead { group: REMOTE_GROUP, consistency, timeout_ms: 300, query };
     let error = single.control().requests.reader.read_group(read, within(SECOND / 3)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));

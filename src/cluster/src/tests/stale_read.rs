@@ -27,7 +27,8 @@ fn state(version: u64) -> GroupResponse {
 
 /// Reads a key of a remote group, continually restoring the cached leader.
 async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
-    let (group, consistency) = (REMOTE_GROUP, Consistency::Local);
+    let group = REMOTE_GROUP;
+    let consistency = Consistency::Local;
     let query = GroupQuery::Keys(vec![(key("key"), ValuePart::Full)]);
     let read = GroupRead { group, consistency, timeout_ms: 5000, query };
     let naming = async {

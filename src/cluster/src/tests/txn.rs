@@ -105,7 +105,8 @@ async fn rename_and_branch_work_across_groups() {
 
     let branch = |condition| {
         let compared = vec![(keys[0].clone(), Condition::Present), (keys[1].clone(), condition)];
-        let (then, otherwise) = (vec![set(&keys[1], "then")], vec![set(&keys[2], "else")]);
+        let then = vec![set(&keys[1], "then")];
+        let otherwise = vec![set(&keys[2], "else")];
         Command::Branch(Branch { compared, then, otherwise })
     };
     for (condition, expected) in [(Condition::Absent, true), (Condition::Absent, false)] {
@@ -130,11 +131,13 @@ async fn transfers_between_groups_keep_the_sum() {
         Command::Incr(Incr { key: key.clone(), by, init: None, ttl_ms: None, condition: Condition::None })
     };
     let movers = (1..=3).map(|id| {
-        let (node, accounts) = (cluster.at(id).clone(), accounts.clone());
+        let node = cluster.at(id).clone();
+        let accounts = accounts.clone();
         tokio::spawn(async move {
             let mut transferred = 0;
             for round in 0..TRANSFERS {
-                let (from, to) = (round % ACCOUNTS, (round * 5 + id as usize) % ACCOUNTS);
+                let from = round % ACCOUNTS;
+                let to = (round * 5 + id as usize) % ACCOUNTS;
                 let transfer = txn(&[], vec![add(&accounts[from], -7), add(&accounts[to], 7)]);
                 if let Ok(done) = harness::write(&node, Command::Txn(transfer)).await {
                     assert!(matches!(done.reply, Reply::Many(_)), "{done:?}");
@@ -163,7 +166,8 @@ async fn live_coordinator_keeps_a_prepared_transaction_from_being_aborted() {
     let single = SingleNode::start().await;
     let requests = &single.control().requests;
     let keys = one_of_each_group(&single.node);
-    let (slow, abandoned) = (TxnId(1), TxnId(2));
+    let slow = TxnId(1);
+    let abandoned = TxnId(2);
     let _active = requests.resolver.active.begin(slow);
     let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
     for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
@@ -177,7 +181,8 @@ async fn live_coordinator_keeps_a_prepared_transaction_from_being_aborted() {
 /// Prepares a write of "new" to a key, in a transaction of groups 1 and 3 that has no coordinator.
 pub(super) async fn prepare(node: &ClusterNode, id: TxnId, key: &Key) -> Reply {
     let prepare = Prepare { participants: vec![1, 3], ..Prepare::lock(id, txn(&[], vec![set(key, "new")])) };
-    let (group, batch) = (node.group_of(key).unwrap(), Batch::new(&[Command::Prepare(prepare)]));
+    let group = node.group_of(key).unwrap();
+    let batch = Batch::new(&[Command::Prepare(prepare)]);
     node.control.requests.writer.write_group(group, batch, within(LONG)).await.unwrap().replies.remove(0)
 }
 
@@ -208,7 +213,8 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let single = SingleNode::start().await;
     let keys = one_of_each_group(&single.node);
     harness::write(&single.node, set(&keys[0], &"x".repeat(1 << 20))).await.unwrap();
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let consistency = Consistency::Linearizable;
+    let part = ValuePart::Full;
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
     let mut reads = vec![read(&keys[0]); (quorate_base::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
@@ -265,12 +271,14 @@ async fn latched_transactions_commit_beside_writers() {
     harness::write(cluster.at(1), Command::Txn(txn(&[], zeros))).await.unwrap();
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..8 {
-        let (node, write) = (cluster.at(writer % 3 + 1).clone(), increment(&keys[writer as usize % 2]));
+        let node = cluster.at(writer % 3 + 1).clone();
+        let write = increment(&keys[writer as usize % 2]);
         writers.spawn(async move { while harness::write(&node, write.clone()).await.is_ok() {} });
     }
     let mut committed = 0;
     for round in 0..ROUNDS {
-        let (node, keys) = (cluster.at(round % 3 + 1), &keys[..1 + round as usize % 2]);
+        let node = cluster.at(round % 3 + 1);
+        let keys = &keys[..1 + round as usize % 2];
         let latches = node.latch(keys, within(LONG)).await.unwrap();
         let own = increments(keys, &read_all(node, keys).await);
         let done = node.commit(own, Some(latches), None, within(LONG)).await.unwrap();

@@ -74,12 +74,14 @@ impl Copy {
 
 /// Watches briefly on each node in rotation, until `done` is set and all changes have arrived.
 async fn watch_around(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
-    let (mut copy, mut cursor) = (Copy::default(), None::<WatchCursor>);
+    let mut copy = Copy::default();
+    let mut cursor = None::<WatchCursor>;
     for round in 0.. {
         let node = &nodes[round % nodes.len()];
         let mut watcher = node.watches().watch(everything(), cursor);
         watcher.begin().await;
-        let (deadline, was_done) = (Instant::now() + Duration::from_millis(300), done.load(Ordering::SeqCst));
+        let deadline = Instant::now() + Duration::from_millis(300);
+        let was_done = done.load(Ordering::SeqCst);
         loop {
             let event = timeout(LONG, watcher.next()).await.expect("a progress comes all the time");
             copy.apply(node, &event).await;
@@ -120,7 +122,8 @@ fn line(out: &mut Vec<u8>, event: &WatchEvent, cursor: &WatchCursor) -> Result<(
 /// Like `watch_around`, but without values and next to a second watcher. The two share encoded events, so
 /// each resumes from the other's cursors.
 async fn watch_beside(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
-    let (mut copy, mut cursor) = (Copy::default(), None::<WatchCursor>);
+    let mut copy = Copy::default();
+    let mut cursor = None::<WatchCursor>;
     let watch = WatchSpec { values: false, ..everything() };
     for round in 0.. {
         let node = &nodes[round % nodes.len()];
@@ -129,7 +132,8 @@ async fn watch_beside(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
         second.begin().await;
         let other = tokio::spawn(async move { while first.next_text(line).await.is_ok() {} });
         // Use many short rounds, to exercise the switch from catching up to live delivery.
-        let (deadline, was_done) = (Instant::now() + Duration::from_millis(20), done.load(Ordering::SeqCst));
+        let deadline = Instant::now() + Duration::from_millis(20);
+        let was_done = done.load(Ordering::SeqCst);
         loop {
             // The slower one gets what the other one has made.
             sleep(Duration::from_millis(1)).await;
@@ -173,7 +177,8 @@ async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
     disturb: impl Future<Output = ()>,
 ) -> (Copy, BTreeMap<Vec<u8>, Vec<u8>>) {
     let nodes: Vec<ClusterNode> = (1..=3).map(|id| cluster.at(id).clone()).collect();
-    let (done, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let done = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let watching = tokio::spawn(watch(nodes.clone(), done.clone()));
     let writing = nodes.iter().cloned().zip(0..).map(|(node, client)| {
         let stop = stop.clone();
@@ -211,7 +216,8 @@ async fn await_done(node: &ClusterNode, started: Result<Operation>) {
 pub(super) async fn rotate_slots_and_leaders(cluster: &TestCluster) {
     let third = SLOTS / 3;
     for round in 0..4u16 {
-        let (first, to) = (round % 3 * third, u32::from((round + 1) % 3 + 1));
+        let first = round % 3 * third;
+        let to = u32::from((round + 1) % 3 + 1);
         await_done(cluster.at(1), cluster.at(1).migration().move_slots((first, first + third - 1), to).await)
             .await;
         let group = u32::from(round % 3) + 1;
@@ -234,7 +240,8 @@ async fn shared_cursors_are_valid_for_all_watchers() {
     let cluster = TestCluster::start().await;
     let (copy, _) = watched_while(&cluster, watch_beside, rotate_slots_and_leaders(&cluster)).await;
     for (key, entry) in cluster.at(1).scan_prefix(all_keys(), b"key:", within(LONG)).await.unwrap().found {
-        let (name, version) = (key.user_key().to_vec(), entry.unwrap().version);
+        let name = key.user_key().to_vec();
+        let version = entry.unwrap().version;
         assert_eq!(copy.versions.get(&name), Some(&version), "{name:?}");
     }
 }
@@ -276,7 +283,8 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
     /// Enough events to span several of the dispatcher's confirmations.
     const PROGRESS_EVENTS: usize = 8;
     let single = SingleNode::start().await;
-    let (node, id) = (&single.node, TxnId(1));
+    let node = &single.node;
+    let id = TxnId(1);
     let keys = one_of_each_group(node);
     let mut watcher = node.watches().watch(WatchSpec { prefix: Vec::new(), ..everything() }, None);
     watcher.begin().await;
@@ -291,7 +299,8 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
     }
 
     write(node, super::txn::set(&keys[1], "unrelated")).await.unwrap();
-    let (mut active, mut changes) = (Some(active), 0);
+    let mut active = Some(active);
+    let mut changes = 0;
     loop {
         assert!(committed.elapsed() < LONG, "the feed has stalled after {changes} changes");
         match next().await {

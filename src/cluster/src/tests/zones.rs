@@ -33,7 +33,8 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
             cluster.stop(node).await;
         }
         for number in 0..KEYS {
-            let (key, node) = (format!("key:{number}"), cluster.at(left[number % left.len()]));
+            let key = format!("key:{number}");
+            let node = cluster.at(left[number % left.len()]);
             let found = read(node, &key, Consistency::Linearizable).await.unwrap();
             assert!(found.is_some(), "{key} without zone {zone}");
             write(node, set(&key, zone)).await.unwrap();

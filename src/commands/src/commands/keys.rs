@@ -98,7 +98,8 @@ pub fn type_of(entry: Option<&Entry>) -> &'static str {
 
 fn rename_with(context: &Context, args: &[Bytes], if_absent: bool) -> PlanResult {
     let [from, to] = exactly(args)?;
-    let (from, to) = (key(context, from)?, key(context, to)?);
+    let from = key(context, from)?;
+    let to = key(context, to)?;
     Ok(write_one(Command::Rename(Rename { from, to, if_absent }), move |reply| match reply {
         Reply::Written(_) if if_absent => Value::Int(1),
         Reply::Written(_) => Value::OK,
@@ -114,7 +115,8 @@ fn move_to(context: &Context, args: &[Bytes]) -> PlanResult {
     if target.namespace == context.namespace {
         return Err(Value::err("source and destination objects are the same"));
     }
-    let (from, to) = (key(context, name)?, key(&target, name)?);
+    let from = key(context, name)?;
+    let to = key(&target, name)?;
     Ok(write_one(Command::Rename(Rename { from, to, if_absent: true }), written_flag))
 }
 
@@ -139,7 +141,8 @@ fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
     if from == to && target.namespace == context.namespace {
         return Err(Value::err("source and destination objects are the same"));
     }
-    let (from, to) = (key(context, from)?, key(&target, to)?);
+    let from = key(context, from)?;
+    let to = key(&target, to)?;
     Ok(write_one(Command::Copy(Copy { from, to, replace }), written_flag))
 }
 

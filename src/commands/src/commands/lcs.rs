@@ -39,7 +39,8 @@ fn lcs(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         let mut values =
             found.iter_mut().map(|found| found.entry.take().map(|entry| entry.value).unwrap_or_default());
-        let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+        let a = values.next().unwrap_or_default();
+        let b = values.next().unwrap_or_default();
         options.map_or_else(|error| error, |options| to_value(&a, &b, options))
     });
     Ok(Plan::read(keys, ValuePart::Full, builder))

@@ -55,10 +55,12 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
     if options.get || options.only.is_some() {
         return Err(syntax_error());
     }
-    let (expiry, condition) = (options.expiry(context, "msetex")?, options.condition);
+    let expiry = options.expiry(context, "msetex")?;
+    let condition = options.condition;
     // Each write repeats the condition, so that `NX` creates distributed locks as in `SET`. A second write of the same
     // key would fail that condition, so only its last value is written.
-    let (mut seen, mut commands) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut commands = Vec::new();
     for [name, bytes] in pairs.as_chunks::<2>().0.iter().rev() {
         if condition == Condition::None || seen.insert(&name[..]) {
             commands.push(write_command(key(context, name)?, value(context, bytes)?, expiry, condition));

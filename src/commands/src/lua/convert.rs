@@ -90,7 +90,8 @@ struct ReplyToLua<'a> {
 
 impl ReplyToLua<'_> {
     fn value(&mut self, value: &Value) -> mlua::Result<LuaValue> {
-        let (lua, is_resp3) = (self.lua, self.is_resp3);
+        let lua = self.lua;
+        let is_resp3 = self.is_resp3;
         check_deadline(lua)?;
         self.budget.charge(payload_bytes(value)).map_err(mlua::Error::external)?;
         let tagged = |name: &str, value: LuaValue| {

@@ -134,7 +134,8 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let text = call.bytes(1)?;
     let (Ok(start), Ok(count_max)) = (usize::try_from(offset), usize::try_from(limit)) else {
         // Redis prints the input length where its message says "limit".
-        let (offset, length) = (offset as i32, text.len());
+        let offset = offset as i32;
+        let length = text.len();
         let reason = format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
         return Err(call.error(reason));
     };

@@ -57,7 +57,8 @@ pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
 
 /// `string.find` and `string.match`.
 fn search(call: &LuaCall, is_find: bool) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
     let start = start(call.integer_or(3, 1)?, text.len());
     let is_exact = !matches!(call.value(4), Value::Nil | Value::Boolean(false));
     let mut steps = call.steps();
@@ -161,7 +162,8 @@ struct Callbacks {
 
 /// `string.gsub`. Returns the new text, and the number of matches that were replaced.
 fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)> {
-    let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
     let count_max = call.integer_or(4, text.len() as i64 + 1)? as i32;
     if !matches!(type_name(call.value(3)), "number" | "string" | "table" | "function") {
         return Err(call.argument_error(3, "string/function/table expected"));
@@ -169,7 +171,9 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
     let (pattern, is_anchored) = anchored(&pattern);
     let mut matcher = Matcher::new(call, &text, pattern);
     let mut output = call.output(callbacks.pending_bytes.get());
-    let (mut at, mut copied, mut count) = (0, 0, 0);
+    let mut at = 0;
+    let mut copied = 0;
+    let mut count = 0;
     while count < count_max {
         let end = matcher.end_of_match(at)?;
         if let Some(end) = end {

@@ -118,7 +118,8 @@ impl Script {
     pub fn parse(text: &[u8]) -> Result<Self, Value> {
         check_size(text)?;
         let sha = sha1_hex(text);
-        let (mut is_read_only, mut memory_policy) = (false, MemoryPolicy::UntilFirstWrite);
+        let mut is_read_only = false;
+        let mut memory_policy = MemoryPolicy::UntilFirstWrite;
         // Copied, because the argument shares the buffer it was read into.
         let text = Bytes::copy_from_slice(text);
         let mut code = text.clone();

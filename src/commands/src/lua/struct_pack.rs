@@ -43,7 +43,8 @@ fn pack(lua: &Lua, args: MultiValue) -> mlua::Result<LuaString> {
 }
 
 fn unpack(call: &LuaCall) -> mlua::Result<MultiValue> {
-    let (format, data) = (call.bytes(1)?, call.bytes(2)?);
+    let format = call.bytes(1)?;
+    let data = call.bytes(2)?;
     let offset = call.integer_or(3, 1)?;
     if offset == 0 {
         return Err(call.argument_error(3, "offset must be 1 or greater"));

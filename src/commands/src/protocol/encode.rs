@@ -192,7 +192,8 @@ fn header(out: &mut impl BufMut, kind: u8, number: i64) {
 /// Builds a line with a type byte and a number from the end of `line`, and returns it.
 #[inline(always)]
 fn header_in(line: &mut [u8; HEADER_BYTES_MAX], kind: u8, number: i64) -> &[u8] {
-    let (mut at, mut remaining) = (HEADER_BYTES_MAX - 2, number.unsigned_abs());
+    let mut at = HEADER_BYTES_MAX - 2;
+    let mut remaining = number.unsigned_abs();
     line[at..].copy_from_slice(b"\r\n");
     loop {
         at -= 1;

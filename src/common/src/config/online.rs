@@ -145,7 +145,8 @@ impl Capacity {
     pub fn check(&self, node: NodeId, name: &str, config: &Config) -> Result<(), String> {
         let plan = self.plan(None);
         let too_large = |bytes: u64, most: u64| {
-            let (bytes, most) = (format_size(bytes), format_bytes(most));
+            let bytes = format_size(bytes);
+            let most = format_bytes(most);
             Err(format!(
                 "{name} {bytes} does not fit into the memory of node {node}, which allows at most {most}; choose a \
                  lower value, or give the node more memory"
@@ -179,7 +180,8 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
             tracing::warn!(error, "ignoring a setting of the cluster");
         }
     }
-    let (mut config, capacity) = (settings.node, Capacity::of(own));
+    let mut config = settings.node;
+    let capacity = Capacity::of(own);
     config.fit_to_host();
     config.resp_connections = config.resp_connections.min(capacity.resp_connections);
     config
@@ -203,7 +205,8 @@ pub fn describe(config: &Config, overrides: &Overrides) -> Vec<SettingView> {
             Some(text) => format!("cluster ({text} is more than the node can provide)"),
             None => given.map_or("default".to_owned(), |given| given.origin.to_string()),
         };
-        let (name, online) = (setting.name.to_owned(), setting.is_online());
+        let name = setting.name.to_owned();
+        let online = setting.is_online();
         views.push(SettingView { name, value, source, online, nodes: vec![config.id] });
     }
     views

@@ -42,7 +42,8 @@ impl Config {
     /// Returns the listeners that other machines can reach without encryption, each with its flag and
     /// address.
     pub fn unencrypted_listeners(&self) -> Vec<(&'static str, SocketAddr)> {
-        let (clients, peers) = (self.client_tls().is_some(), self.peer_tls().is_some());
+        let clients = self.client_tls().is_some();
+        let peers = self.peer_tls().is_some();
         self.unprotected_listeners(clients, peers)
     }
 
@@ -227,7 +228,8 @@ mod tests {
         assert_eq!(Config { tls_client_auth: true, ..config.clone() }.client_tls(), Some(shared.clone()));
         let other_ca = Config { peer_tls_ca: Some("pa".into()), ..config.clone() };
         assert_eq!(other_ca.peer_tls(), Some(TlsFiles { ca: Some("pa".into()), ..shared.clone() }));
-        let (peer_tls_cert, peer_tls_key) = (Some("pc".into()), Some("pk".into()));
+        let peer_tls_cert = Some("pc".into());
+        let peer_tls_key = Some("pk".into());
         let own = Config { peer_tls_cert, peer_tls_key, ..config };
         assert_eq!(own.peer_tls(), Some(TlsFiles { cert: "pc".into(), key: "pk".into(), ..shared }));
     }

@@ -133,7 +133,8 @@ fn scaled(bytes: u64) -> (String, &'static str) {
     if bytes < 1024 {
         return (bytes.to_string(), UNITS[0]);
     }
-    let (mut tenths, mut unit) = (u128::from(bytes) * 10, 0);
+    let mut tenths = u128::from(bytes) * 10;
+    let mut unit = 0;
     // Takes larger units until the number, rounded to a tenth, is below 1024.
     while tenths >= 10_235 && unit + 1 < UNITS.len() {
         tenths = (tenths + 512) / 1024;

@@ -81,7 +81,8 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
 }
 
 fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
-    let (expect, seeds) = (config.bootstrap_expect, config.seeds.len());
+    let expect = config.bootstrap_expect;
+    let seeds = config.seeds.len();
     require(
         errors,
         expect <= 1 || seeds >= 1,
@@ -95,7 +96,8 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     );
     require(errors, expect <= NODES_MAX, format!("--bootstrap-expect must be at most {NODES_MAX}"));
     require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
-    let (groups, nodes) = (config.groups as usize, expect.clamp(1, NODES_MAX));
+    let groups = config.groups as usize;
+    let nodes = expect.clamp(1, NODES_MAX);
     let groups_max = REPLICAS_MAX * nodes / config.replication_factor.clamp(1, nodes);
     // `--groups` does not count the meta group.
     let groups_max = groups_max.min(GROUPS_MAX as usize - 1);
@@ -143,7 +145,9 @@ fn intended_size(number: u64, range: &RangeInclusive<u64>, typical: u64) -> Opti
 }
 
 fn check_timing(config: &Config, errors: &mut Vec<String>) {
-    let (heartbeat, shortest, longest) = (config.heartbeat, config.election_min, config.election_max);
+    let heartbeat = config.heartbeat;
+    let shortest = config.election_min;
+    let longest = config.election_max;
     let durations = [
         ("--request-timeout", config.request_timeout, SECOND..=REQUEST_TIMEOUT_MAX.as_millis() as u64),
         ("--heartbeat", heartbeat, 1..=10 * SECOND),

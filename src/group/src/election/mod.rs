@@ -224,7 +224,8 @@ impl Election {
         if self.lost_leader().is_none_or(|now| (now.leader, now.vote) != (leader, vote)) {
             return;
         }
-        let (group, gone) = (self.group, leader.node_id);
+        let group = self.group;
+        let gone = leader.node_id;
         tracing::info!(
             group,
             gone,
@@ -394,7 +395,8 @@ mod tests {
     /// Returns a [`LastLeader`] that has seen these votes, one each millisecond, and the time at which it saw
     /// the last one.
     fn seen(votes: &[Vote]) -> (LastLeader, Instant) {
-        let (mut last_leader, mut now) = (LastLeader::new(NODE, CAMPAIGN_TIMEOUT), Instant::now());
+        let mut last_leader = LastLeader::new(NODE, CAMPAIGN_TIMEOUT);
+        let mut now = Instant::now();
         for vote in votes {
             now += Duration::from_millis(1);
             last_leader.record_vote(*vote, now);

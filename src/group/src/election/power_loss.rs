@@ -72,7 +72,8 @@ impl Election {
     }
 
     pub(crate) async fn recover(self, log: SharedLog) {
-        let (group, mut majority_since) = (self.group, None);
+        let group = self.group;
+        let mut majority_since = None;
         tracing::warn!(
             group,
             "semi-sync writes may be missing here: this replica votes again once it has recovered"
@@ -111,8 +112,8 @@ impl Election {
                 self.transport.call(node, Lane::Control, wire::RECOVER, body, RECOVERY_POLL_TIMEOUT);
             Some((node, wire::decode(response.await.ok()?, VoterReport::read).ok()?))
         };
-        let (mut pending, mut reports) =
-            (FuturesUnordered::from_iter(nodes.into_iter().map(request)), BTreeMap::new());
+        let mut pending = FuturesUnordered::from_iter(nodes.into_iter().map(request));
+        let mut reports = BTreeMap::new();
         while let Some(response) = pending.next().await {
             reports.extend(response);
             if response.is_some_and(|(_, report)| report.has_synced) {

@@ -297,7 +297,8 @@ mod tests {
 
     #[test]
     fn merging_combines_the_reads_of_two_replicas() {
-        let (leader, follower) = (FrequencyTable::for_keys(1000), FrequencyTable::for_keys(1000));
+        let leader = FrequencyTable::for_keys(1000);
+        let follower = FrequencyTable::for_keys(1000);
         let key = |slot| Position::within(slot, 7);
         (0..300).for_each(|slot| leader.touch(key(slot), 10));
         (0..2).for_each(|_| follower.touch(key(1), 20));

@@ -173,7 +173,8 @@ impl IdleReads {
 
     /// Scans the next range of keys and returns the idle ones. The next scan resumes after that range.
     pub(super) fn idle_keys(&self, map: &TtlMap, now_ms: u64) -> Vec<Victim> {
-        let (namespaces, mut next) = (self.namespaces.read(), self.next.lock());
+        let namespaces = self.namespaces.read();
+        let mut next = self.next.lock();
         let mut victims = Vec::new();
         let mut left = IDLE_SCAN_BATCH_MIN.max(map.key_count() as usize / IDLE_SCAN_DIVISOR);
         for one in map.view().eviction_candidates(*next, None) {
@@ -230,7 +231,8 @@ mod tests {
             is_lock: false,
             modified_ms,
         };
-        let (read, unread) = (Position::within(1, 1), Position::within(2, 2));
+        let read = Position::within(1, 1);
+        let unread = Position::within(2, 2);
         let mut reads = NamespaceReads::new(1_000, 0);
         let gone_ms = [read, unread].map(|_| None);
         let gone_ms = (0..3_000).step_by(50).fold(gone_ms, |[read_ms, unread_ms], now_ms| {

@@ -142,13 +142,15 @@ mod tests {
         let mut map = TtlMap::owning_all();
         let set = |number: usize| {
             let key = Key::new(0, format!("k{number}").as_bytes()).unwrap();
-            let (value, content) = (Bytes::from_static(b"v"), Content::Octets);
+            let value = Bytes::from_static(b"v");
+            let content = Content::Octets;
             Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None })
         };
         let all = vec![Invalidation::Prefix(0, Bytes::from_static(b"k1"))];
         let invalidate = Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: all });
         map.apply(&packed(&(0..3_000).map(set).chain([invalidate]).collect::<Vec<_>>())).unwrap();
-        let (sweep, started) = (Sweep::default(), Instant::now());
+        let sweep = Sweep::default();
+        let started = Instant::now();
         let mut run = |now| {
             loop {
                 match sweep.step(&map, now) {
@@ -165,7 +167,9 @@ mod tests {
 
     #[test]
     fn older_fill_lease_keeps_invalidations_until_they_fill_half_of_the_table() {
-        let (mut map, sweep, mut now) = (TtlMap::owning_all(), Sweep::default(), Instant::now());
+        let mut map = TtlMap::owning_all();
+        let sweep = Sweep::default();
+        let mut now = Instant::now();
         let invalidate = |tags: std::ops::Range<usize>| {
             let invalidations = tags.map(|tag| Invalidation::Tag(0, tag.to_string().into())).collect();
             Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations })
@@ -199,7 +203,8 @@ mod tests {
             invalidations: all,
         })]))
         .unwrap();
-        let (sweep, now) = (Sweep::default(), Instant::now());
+        let sweep = Sweep::default();
+        let now = Instant::now();
         assert_eq!([sweep.step(&map, now), sweep.step(&map, now)], [SweepStep::Next, SweepStep::Idle]);
     }
 }

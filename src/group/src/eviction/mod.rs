@@ -362,8 +362,10 @@ impl Evictor {
 
     /// Returns a command that evicts the excess, or as much of it as one entry may evict.
     pub(crate) fn select_victims(&self, map: &TtlMap) -> Option<Command> {
-        let (quotas, frequency) = (self.quotas.read().clone(), self.frequency.read().clone()?);
-        let (mut victims, mut stuck) = (Vec::new(), BTreeSet::new());
+        let quotas = self.quotas.read().clone();
+        let frequency = self.frequency.read().clone()?;
+        let mut victims = Vec::new();
+        let mut stuck = BTreeSet::new();
         for (namespace, excess) in quotas.excesses(map, frequency.bytes()) {
             // The sample grows with the excess. While nothing is evictable, each write would pay for the largest one.
             let was_stuck = self.stuck.lock().contains(&namespace);

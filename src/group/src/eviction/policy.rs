@@ -61,7 +61,8 @@ impl Candidate {
     /// Returns a candidate for a key whose earlier eviction was never applied.
     pub(super) fn after_lost_eviction(resident: EvictionCandidate, now: EvictionContext<'_>) -> Self {
         let written_for = now.version.saturating_sub(resident.victim.version);
-        let (queued_for, unused_for) = (written_for, written_for);
+        let queued_for = written_for;
+        let unused_for = written_for;
         Self { resident, usage: Usage { state: QueueState::New, reads: 0, queued_for, unused_for } }
     }
 }

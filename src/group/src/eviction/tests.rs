@@ -39,7 +39,8 @@ struct Cache {
 
 impl Cache {
     fn new(eviction: EvictionPolicy, keys_max: u64) -> Self {
-        let (map, evictor) = (TtlMap::owning_all(), Evictor::default());
+        let map = TtlMap::owning_all();
+        let evictor = Evictor::default();
         let own =
             GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
         let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
@@ -56,7 +57,8 @@ impl Cache {
     }
 
     fn set(&mut self, name: &str, expiry: Expiry, condition: Condition) {
-        let (key, content) = (Key::new(0, name.as_bytes()).unwrap(), Content::Octets);
+        let key = Key::new(0, name.as_bytes()).unwrap();
+        let content = Content::Octets;
         let evict = self.evictor.is_over().then(|| self.evictor.select_victims(&self.map)).flatten();
         let set = Set { key, value: Bytes::from_static(b"v"), content, expiry, condition };
         self.apply(&[Command::Set(set)].into_iter().chain(evict).collect::<Vec<_>>());
@@ -102,8 +104,9 @@ fn requests() -> Vec<u64> {
 fn s3_fifo_and_lfu_beat_lru_under_scans() {
     let requests = requests();
     let share = |eviction| Cache::new(eviction, 500).hits(&requests);
-    let (s3_fifo, lru, lfu) =
-        (share(EvictionPolicy::S3Fifo), share(EvictionPolicy::Lru), share(EvictionPolicy::Lfu));
+    let s3_fifo = share(EvictionPolicy::S3Fifo);
+    let lru = share(EvictionPolicy::Lru);
+    let lfu = share(EvictionPolicy::Lfu);
     // Every fourth request can never be a hit.
     assert!(s3_fifo > lru + 1.0 && lfu > lru, "{s3_fifo} {lru} {lfu}");
 }
@@ -151,7 +154,9 @@ fn no_eviction_policy_evicts_nothing() {
 
 fn is_refused(cache: &Cache, name: &str) -> bool {
     let key = Key::new(0, name.as_bytes()).unwrap();
-    let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+    let content = Content::Octets;
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     let set = Command::Set(Set { key, value: Bytes::new(), content, expiry, condition });
     cache.evictor.has_full_namespace.load(Ordering::Relaxed)
         && cache.evictor.refusal(&cache.map, &[set]).is_some()

@@ -93,7 +93,9 @@ impl Leadership {
         append: &AppendEntriesRequest<TypeConfig>,
         first_index: Option<u64>,
     ) -> bool {
-        let (vote, applied, check) = (append.vote, self.progress.last(), &self.divergence);
+        let vote = append.vote;
+        let applied = self.progress.last();
+        let check = &self.divergence;
         let follows = applied.is_some_and(|applied| applied.leader_id >= vote.leader_id);
         if check.has_diverged() || (follows && *check.checked.lock() >= Some(vote.leader_id)) {
             return check.has_diverged();

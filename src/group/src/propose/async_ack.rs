@@ -94,7 +94,8 @@ impl AsyncWrites {
         enqueue: impl FnOnce(Batch, BacklogTicket),
     ) -> Option<Replies> {
         let mut backlog = self.backlog.lock();
-        let (upto, commands) = (backlog.acked_bytes + batch.commands.len() as u64, batch.count);
+        let upto = backlog.acked_bytes + batch.commands.len() as u64;
+        let commands = batch.count;
         let kind = match batch.replication {
             ReplicationMode::Sync if commands > 0 => {
                 backlog.barriers += 1;
@@ -171,7 +172,8 @@ impl AsyncWrites {
     /// Waits like [`Self::await_settled`], and suspends early acknowledgement until the ticket is dropped.
     pub(crate) async fn pause(self: &Arc<Self>) -> BacklogTicket {
         self.backlog.lock().barriers += 1;
-        let (kind, accepted_at) = (TicketKind::Barrier, Instant::now());
+        let kind = TicketKind::Barrier;
+        let accepted_at = Instant::now();
         let ticket = BacklogTicket { writes: self.clone(), kind, number: 0, accepted_at, is_applied: false };
         self.await_settled().await;
         ticket

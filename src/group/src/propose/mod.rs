@@ -114,7 +114,8 @@ impl Batch {
             return only.clone();
         }
         let mut commands = Vec::with_capacity(batches.iter().map(|batch| batch.commands.len()).sum());
-        let (mut request_starts, mut count) = (Vec::with_capacity(batches.len()), 0);
+        let mut request_starts = Vec::with_capacity(batches.len());
+        let mut count = 0;
         for batch in batches {
             if count > 0 {
                 request_starts.push(count);
@@ -279,7 +280,8 @@ impl Batcher {
 
     /// Proposes a batch. Its commands are applied consecutively, in order, in one log entry.
     pub(crate) async fn propose(&self, batch: Batch) -> ProposeResult {
-        let (count, bytes) = (batch.count as usize, batch.commands.len());
+        let count = batch.count as usize;
+        let bytes = batch.commands.len();
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge);
         }
@@ -486,7 +488,8 @@ impl BatchWorker {
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
         self.throttle.charge(entry.as_bytes().len());
-        let (started, snapshot_throttle) = (Instant::now(), self.snapshot_throttle.clone());
+        let started = Instant::now();
+        let snapshot_throttle = self.snapshot_throttle.clone();
         let outcome = self.submit(leader, entry).await;
         task::spawn(async move {
             let outcome = outcome.await;
@@ -537,8 +540,10 @@ impl BatchWorker {
 
     /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are applied.
     fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
-        let (mut commands, mut bytes) = (0, 0);
-        let (mut taken, mut next) = (Vec::new(), Some(first));
+        let mut commands = 0;
+        let mut bytes = 0;
+        let mut taken = Vec::new();
+        let mut next = Some(first);
         while let Some(proposal) = next.take().or_else(|| self.next_queued()) {
             self.on_dequeued(&proposal);
             commands += proposal.batch.count as usize;
@@ -558,7 +563,8 @@ impl BatchWorker {
     fn pack(&self, proposals: Vec<Proposal>, evict: Option<Command>) -> (CommandBatch, Waiters) {
         let mut packer = BatchBuilder::new();
         let mut waiters = Waiters::new();
-        let (now, mut needs_sync) = (Instant::now(), false);
+        let now = Instant::now();
+        let mut needs_sync = false;
         for proposal in proposals {
             let Proposal { batch, since, span, ticket, reply } = proposal;
             needs_sync |= batch.replication == ReplicationMode::Sync;

@@ -45,7 +45,8 @@ impl WriteThrottle {
     /// Counts an entry against the limit.
     pub(super) fn charge(&self, bytes: usize) {
         let bytes_per_s @ 1.. = self.bytes_per_s.load(Relaxed) else { return };
-        let (now, mut paid_at) = (Instant::now(), self.paid_at.lock());
+        let now = Instant::now();
+        let mut paid_at = self.paid_at.lock();
         let due =
             now.max(paid_at.unwrap_or(now)) + Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
         *paid_at = Some(due.min(now + WRITE_BURST + WRITE_PAUSE_MAX));

@@ -318,7 +318,8 @@ impl Reads {
             execution.close()
         };
         let round = async {
-            let (started, started_ms) = (Instant::now(), boot_ms());
+            let started = Instant::now();
+            let started_ms = boot_ms();
             let index = self.read_index(is_lease).await?;
             self.snapshot_throttle.record_latency(started.elapsed());
             self.caught_up(index, started_ms).await?;

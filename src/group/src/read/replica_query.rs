@@ -140,7 +140,8 @@ impl Reads {
         {
             return Vec::new();
         }
-        let (mut results, time_ms) = (Vec::with_capacity(reads.len()), map.time_ms().max(now_ms));
+        let mut results = Vec::with_capacity(reads.len());
+        let time_ms = map.time_ms().max(now_ms);
         self.look_up(&map, reads, |found| {
             match replace(found, Lookup::Miss) {
                 Lookup::Hit(entry) => results.push(to_result(Some(entry), &map, time_ms)),
@@ -157,7 +158,8 @@ impl Reads {
         query: &GroupQuery<impl Borrow<Key>>,
         now_ms: u64,
     ) -> Result<QueryResult, ReadIndexError> {
-        let (mut ticket, _expedited) = (None, self.batcher.cleanup.expedite());
+        let mut ticket = None;
+        let _expedited = self.batcher.cleanup.expedite();
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
             match self.try_read(query, now_ms) {
@@ -266,7 +268,8 @@ impl Reads {
     #[inline]
     fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&mut Lookup) -> bool) {
         self.lookups.fetch_add(reads.len() as u64, Ordering::Relaxed);
-        let (recorder, stats) = (self.read_recorder(), &self.leadership.applied.key_stats);
+        let recorder = self.read_recorder();
+        let stats = &self.leadership.applied.key_stats;
         let now_s = stats.now_s();
         map.get_many(reads, READ_RESPONSE_BYTES_MAX, |read, found, position| {
             if matches!(found, Lookup::Hit(_)) && !matches!(read.part(), ValuePart::Preview) {

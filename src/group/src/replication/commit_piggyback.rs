@@ -85,7 +85,8 @@ mod tests {
         let requests: Vec<_> = requests.iter().map(|&(prev, last)| request(prev, last, &payload)).collect();
         // Like openraft's stream, this one does not say how many requests will come.
         let input = Box::pin(stream::iter(requests).filter(|_| std::future::ready(true)));
-        let (started, mut made) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut made = Vec::new();
         let mut requests = pin!(with_entries(input, submitted));
         while requests.next().await.is_some() {
             made.push(started.elapsed());

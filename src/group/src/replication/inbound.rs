@@ -194,7 +194,8 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
                     if leadership.diverges_from(&request, header.first_index).await {
                         continue;
                     }
-                    let (raft, sender) = (leadership.raft.clone(), (request.vote.leader_id, clock));
+                    let raft = leadership.raft.clone();
+                    let sender = (request.vote.leader_id, clock);
                     pipeline.start(async move { (raft.append_entries(request).await, sender, responder) }).await;
                 }
                 None => return,

@@ -190,7 +190,8 @@ impl GroupClient {
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
         // The header is created after openraft has recorded the request's send time. Lease safety depends on
         // that order.
-        let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
+        let leader = request.vote.leader_id;
+        let entries = !request.entries.is_empty();
         let header = AppendHeader {
             lease: self.network.demand.requests_lease(),
             lacks_quorum: self.network.quorum_loss.affects(leader),

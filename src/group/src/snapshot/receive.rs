@@ -81,7 +81,8 @@ fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError
     Ok(match service {
         wire::SNAPSHOT_BEGIN => Message::Begin(Offer::read(input)?),
         wire::SNAPSHOT_CHUNK => {
-            let (stream, index) = (input.u32()?, input.u32()?);
+            let stream = input.u32()?;
+            let index = input.u32()?;
             Message::Chunk { stream, index, frame: input.take(input.remaining())? }
         }
         _ => Message::End { stream: input.u32()?, vote: messages::vote(input)? },
@@ -170,12 +171,14 @@ impl ReceiveWorker {
                 if let Destination::Repair(repair) = &self.to {
                     repair.accept(&offer).await?;
                 }
-                let (store, group) = (self.store.clone(), self.group);
+                let store = self.store.clone();
+                let group = self.group;
                 StreamContent::Partial(blocking::run(move || store.begin(group)).await??)
             }
         };
         self.last_stream += 1;
-        let (number, next) = (self.last_stream, content.next());
+        let number = self.last_stream;
+        let next = content.next();
         tracing::info!(
             group = self.group,
             from = offer.sender,
@@ -206,7 +209,8 @@ impl ReceiveWorker {
 
     async fn end(&mut self, number: u32, vote: Vote) -> anyhow::Result<Bytes> {
         let stream = self.stream(number)?;
-        let (next, chunks) = (stream.content.next(), stream.offer.chunks);
+        let next = stream.content.next();
+        let chunks = stream.offer.chunks;
         let meta = stream.offer.meta.clone();
         ensure!(next == chunks, "incomplete snapshot: the stream ended at chunk {next} of {chunks}");
         let stored = self.finish_writing().await?;

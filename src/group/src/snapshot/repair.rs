@@ -168,10 +168,12 @@ impl Repair {
     /// Installs a complete snapshot, and reconciles the log and the vote with it. See the module
     /// documentation for the order of the steps. Returns the vote.
     pub(super) async fn adopt(&self, stored: StoredSnapshot, meta: &SnapshotMeta) -> anyhow::Result<Vote> {
-        let (log, group) = (&self.deps.log, self.need.group);
+        let log = &self.deps.log;
+        let group = self.need.group;
         let last = meta.last_log_id.context("the snapshot is empty")?;
         if self.need.invalid {
-            let (snapshots, stored) = (self.deps.snapshots.clone(), stored.clone());
+            let snapshots = self.deps.snapshots.clone();
+            let stored = stored.clone();
             blocking::run(move || prepare_replacement(&snapshots, &stored)).await??;
         }
         let vote = raise_vote(log, group, last).await?;

@@ -66,7 +66,8 @@ impl SnapshotSender {
         // Pin only after the response, so that an unresponsive receiver pins nothing.
         self.outgoing.begin(self.target, snapshot);
         let progress = self.outgoing.open_stream(self.target, snapshot, next);
-        let (sender, source) = (self.clone(), snapshot.clone());
+        let sender = self.clone();
+        let source = snapshot.clone();
         // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
         futures_util::stream::iter(next..snapshot.chunks())
             .then(move |index| sender.clone().read_chunk(source.clone(), index))
@@ -103,7 +104,8 @@ impl SnapshotSender {
         let offer = Offer::of(self.node, snapshot).map_err(|error| SendError::Read(error.to_string()))?;
         let response = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out), SNAPSHOT_CHUNK_TIMEOUT).await?;
         Ok(wire::decode(response, |input| {
-            let (stream, next) = (input.u32()?, input.u32()?);
+            let stream = input.u32()?;
+            let next = input.u32()?;
             if next > offer.chunks { Err(DecodeError::Invalid("chunk index")) } else { Ok((stream, next)) }
         })?)
     }

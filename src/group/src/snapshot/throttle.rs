@@ -132,7 +132,8 @@ mod tests {
 
     /// Returns the rates of a transfer in MiB/s, for a latency in ms that depends on the rate.
     fn rates(write_mib: u64, max_mib: u64, latency_ms: impl Fn(u64) -> u64) -> Vec<u64> {
-        let (throttle, second) = (SnapshotThrottle::new(max_mib * MIB), Duration::from_secs(1));
+        let throttle = SnapshotThrottle::new(max_mib * MIB);
+        let second = Duration::from_secs(1);
         throttle.record_latency(Duration::from_millis(1));
         throttle.adapt(second, write_mib * MIB, max_mib * MIB);
         let mut rates = Vec::new();

@@ -100,7 +100,8 @@ impl OutgoingSnapshot {
         }
         let fresh = || {
             self.pin.set(snapshot.clone());
-            let (to, behind) = (BTreeSet::new(), BTreeMap::new());
+            let to = BTreeSet::new();
+            let behind = BTreeMap::new();
             PinnedSnapshot { snapshot: snapshot.clone(), to, behind, progressed_at: Instant::now() }
         };
         let pinned = pinned.get_or_insert_with(fresh);
@@ -117,7 +118,9 @@ impl OutgoingSnapshot {
         snapshot: &StoredSnapshot,
         sent_chunks: u32,
     ) -> OpenStream {
-        let (last_index, chunks, bytes) = (last_in(snapshot), snapshot.chunks(), snapshot.bytes());
+        let last_index = last_in(snapshot);
+        let chunks = snapshot.chunks();
+        let bytes = snapshot.bytes();
         let progress = Arc::new(Mutex::new(StreamProgress { last_index, sent_chunks, chunks, bytes }));
         let streams = &mut self.state.lock().streams;
         streams.retain(|_, stream| stream.strong_count() > 0);

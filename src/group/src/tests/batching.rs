@@ -33,7 +33,8 @@ impl Busy {
         let paused = Paused::at(&leader);
         let mut in_flight = Vec::new();
         for number in 1..=PROPOSALS_IN_FLIGHT_MAX as u64 {
-            let (group, before) = (leader.clone(), leader.status().metrics().last_log_index.unwrap());
+            let group = leader.clone();
+            let before = leader.status().metrics().last_log_index.unwrap();
             let name = format!("in-flight-{number}");
             in_flight.push(tokio::spawn(async move { propose(&group, set(&name, 1)).await.is_ok() }));
             until("it is in the log", || leader.status().metrics().last_log_index > Some(before)).await;
@@ -58,7 +59,8 @@ impl Busy {
 async fn queued_proposals_share_one_entry_in_order() {
     const WAITING: usize = 200;
     let busy = Busy::start().await;
-    let (group, before) = (busy.leader.clone(), busy.last_index());
+    let group = busy.leader.clone();
+    let before = busy.last_index();
     let expected: String = (0..WAITING).map(|number| format!("{number};")).collect();
     let waiting = tokio::spawn(async move {
         join_all((0..WAITING).map(|number| propose(&group, append("order", &format!("{number};")))))

@@ -121,7 +121,8 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     past(&replica, deadline).await;
     assert_eq!(seen(), None, "only a tick can expire the key");
     pass(GRAIN).await;
-    let (lookups, time_ms) = (replica.reads().read_stale(&one_key("key")), replica.map().read().time_ms());
+    let lookups = replica.reads().read_stale(&one_key("key"));
+    let time_ms = replica.map().read().time_ms();
     assert_eq!(lookups.time_ms, time_ms);
     assert_consistent_with_time(&lookups, deadline);
     assert!(time_ms < deadline, "the test ran too slowly to be conclusive");

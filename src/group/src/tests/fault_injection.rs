@@ -41,7 +41,8 @@ impl MessageFilter {
     /// Lets everything through.
     pub(super) fn new(group: Arc<Group>) -> Self {
         let refuse: Refuse = Box::new(|_| false);
-        let (group, receiver) = (RwLock::new(Some(group)), Mutex::default());
+        let group = RwLock::new(Some(group));
+        let receiver = Mutex::default();
         let delayed_peer = watch::Sender::new(None);
         Self { group, receiver, refuse: Mutex::new(refuse), delayed_peer, seen: Mutex::default() }
     }

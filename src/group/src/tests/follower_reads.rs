@@ -42,7 +42,8 @@ fn has_new_value(replica: &Group) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn follower_applies_a_read_index_without_another_append() {
     let (rig, leader, follower) = start().await;
-    let (replica, before) = (rig.at(follower), rig.at(leader).status().metrics().last_log_index);
+    let replica = rig.at(follower);
+    let before = rig.at(leader).status().metrics().last_log_index;
     let has_entry = move |replica: &Group| replica.status().metrics().last_log_index > before;
     let watched = Arc::clone(&replica);
     rig.filter(follower).drop_if(move |seen| seen.service == wire::APPEND && has_entry(&watched));

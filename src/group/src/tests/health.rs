@@ -62,7 +62,8 @@ async fn start(shape: Shape) -> TestGroup {
     soon(async {
         while nodes.iter().any(|&node| sets(node) != wanted) {
             let leader = rig.leader().await;
-            let (group, is_unchanged) = (rig.at(leader), sets(leader) != wanted);
+            let group = rig.at(leader);
+            let is_unchanged = sets(leader) != wanted;
             let learners = nodes.iter().map(|&node| (node, openraft::EmptyNode {})).collect();
             if sets(leader).len() == 1
                 && group.members().change(ChangeMembers::AddNodes(learners), true).await.is_ok()
@@ -106,7 +107,9 @@ async fn assert_writable(rig: &TestGroup, nodes: &[NodeId], is_writable: bool, c
 }
 
 async fn compare(state: State) {
-    let (rig, up, voters) = (start(state.shape).await, state.up(), state.voters());
+    let rig = start(state.shape).await;
+    let up = state.up();
+    let voters = state.voters();
     impair(&rig, state);
     let has_quorum = state
         .shape

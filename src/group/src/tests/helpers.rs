@@ -66,7 +66,8 @@ pub(super) fn set(name: &str, value: impl ToString) -> Command {
 
 pub(super) fn set_for(name: &str, value: impl ToString, expiry: Expiry) -> Command {
     let value = value.to_string().into();
-    let (content, condition) = (Content::Octets, Condition::None);
+    let content = Content::Octets;
+    let condition = Condition::None;
     Command::Set(Set { key: key(name), value, content, expiry, condition })
 }
 

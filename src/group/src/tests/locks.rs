@@ -84,7 +84,8 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
         let write = Batch::new(&[command]);
         let mut writing = pin!(leader.latches().await_keys(&write));
         assert!(poll!(&mut writing).is_pending());
-        let (next, other) = (reader(4, "key"), reader(5, "other"));
+        let next = reader(4, "key");
+        let other = reader(5, "other");
         assert!(leader.latches().await_keys(&other).await.unwrap().is_empty());
         let mut reading = pin!(leader.latches().await_keys(&next));
         assert!(poll!(&mut reading).is_pending());

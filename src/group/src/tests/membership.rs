@@ -163,7 +163,8 @@ async fn removed_leader_steps_down_without_a_successor() {
     let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("key", "old")).await;
     let old = rig.leader().await;
-    let (group, others) = (rig.at(old), rig.others(&[old]));
+    let group = rig.at(old);
+    let others = rig.others(&[old]);
     for &transferee in &others {
         rig.filter(transferee)
             .drop_if(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
@@ -224,7 +225,8 @@ async fn leader_stays_until_the_transferee_has_the_committed_entries() {
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&VOTERS).await;
     let led_by = rig.leader().await;
-    let (leader, transferee) = (rig.at(led_by), rig.others(&[led_by])[0]);
+    let leader = rig.at(led_by);
+    let transferee = rig.others(&[led_by])[0];
     rig.filter(transferee).drop_if(|seen| seen.service == wire::APPEND);
     rig.write(&[led_by], set("key", "new")).await;
     // openraft may reply to a write before it publishes the new commit index.

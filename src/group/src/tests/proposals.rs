@@ -83,7 +83,8 @@ async fn partitioned_leader_reports_appended_proposals_as_unknown() {
     let others = rig.others(&[cut_off]);
     // They keep coming while the others elect: some before, some after the old leader notices.
     for number in 0.. {
-        let (group, name) = (rig.at(cut_off), format!("lost-{number:04}"));
+        let group = rig.at(cut_off);
+        let name = format!("lost-{number:04}");
         proposals
             .push((name.clone(), tokio::spawn(async move { soon(propose(&group, set(&name, 1))).await })));
         pass(Duration::from_millis(5)).await;

@@ -216,7 +216,9 @@ async fn concurrent_reads_share_one_round_trip_to_each_voter() {
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.filter(one).drop_if(|seen| seen.service == wire::APPEND);
     rig.filter(other).drop_if(|_| true);
-    let (group, query, deadline) = (rig.at(leader), one_key("key"), later());
+    let group = rig.at(leader);
+    let query = one_key("key");
+    let deadline = later();
     let reads = (0..20).map(|_| group.reads().read(&query, LeadershipProof::Quorum, deadline));
     for found in soon(join_all(reads)).await {
         assert_eq!(value(&found.unwrap()).as_deref(), Some("there"));

@@ -14,7 +14,9 @@ use crate::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndexError};
 const ALL: SlotSpan = (0, SLOTS - 1);
 
 fn page() -> GroupQuery {
-    let (slots, from, bytes) = (vec![ALL], Position::default(), 1 << 20);
+    let slots = vec![ALL];
+    let from = Position::default();
+    let bytes = 1 << 20;
     GroupQuery::Page(ScanRequest {
         namespace: 0,
         slots,
@@ -89,7 +91,8 @@ async fn page_is_consistent_with_its_time() {
         panic!("a key was to be written, and this came: {replies:?}")
     };
     let ends = Instant::now() + LONG;
-    let (mut alive, mut expired) = (0, 0);
+    let mut alive = 0;
+    let mut expired = 0;
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };

@@ -22,7 +22,8 @@ use crate::{Destination, SnapshotReceiver, wire};
 
 /// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
 fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
-    let (passed, mut left) = (passed.clone(), let_in);
+    let passed = passed.clone();
+    let mut left = let_in;
     rig.filter(node).drop_if(move |seen| match seen.service {
         wire::SNAPSHOT_CHUNK if left > 0 => {
             left -= 1;
@@ -102,7 +103,8 @@ async fn offline_follower_pins_neither_snapshot_nor_log() {
 async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let (rig, behind, ahead) = with_one_left_behind().await;
     let installed = Arc::new(AtomicBool::new(false));
-    let (ended, mut ending) = (installed.clone(), false);
+    let ended = installed.clone();
+    let mut ending = false;
     rig.filter(behind).drop_if(move |seen| {
         ending |= seen.service == wire::SNAPSHOT_END;
         ended.store(ending, Ordering::Relaxed);
@@ -260,7 +262,8 @@ async fn stream_is_not_resent_after_a_lost_final_response() {
 async fn stalled_stream_is_dropped() {
     let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
-    let (raft, store) = (rig.at(peer.to).leadership.raft.clone(), rig.snapshots(peer.to).clone());
+    let raft = rig.at(peer.to).leadership.raft.clone();
+    let store = rig.snapshots(peer.to).clone();
     let kept_for = Duration::from_millis(500);
     let receiver = SnapshotReceiver::spawn_with(
         GROUP,

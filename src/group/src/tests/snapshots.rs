@@ -166,7 +166,8 @@ async fn pinned_snapshot_is_released_when_the_log_is_fully_purged() {
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     let leader = rig.leader().await;
-    let (group, follower) = (rig.at(leader), rig.others(&[leader])[0]);
+    let group = rig.at(leader);
+    let follower = rig.others(&[leader])[0];
     let covered = group.snapshots().take(Instant::now() + LONG).await.unwrap().unwrap();
     group.snapshots.outgoing.begin(follower, &rig.snapshots(leader).current(GROUP).unwrap());
     assert_eq!(group.snapshots().pinned_snapshot_index(0), Some(covered));

@@ -224,7 +224,8 @@ impl Group {
             return;
         }
         let blocked = &self.leadership.applied.blocked_keys;
-        let (wakeup, number) = (Arc::new(Notify::new()), blocked.last_id.fetch_add(1, Ordering::Relaxed));
+        let wakeup = Arc::new(Notify::new());
+        let number = blocked.last_id.fetch_add(1, Ordering::Relaxed);
         let mut client = WaitingClient { blocked, keys, position: (time.since, number), is_awake: false };
         let is_first = {
             let mut all = blocked.keys.lock();
@@ -271,7 +272,8 @@ mod tests {
 
     /// Returns a key with three waiters that have just tried to pop, and their notifiers.
     fn blocked_key(numbers: [u64; 3]) -> (BlockedKey, [Arc<Notify>; 3]) {
-        let (mut blocked, last_attempt) = (BlockedKey::default(), Instant::now());
+        let mut blocked = BlockedKey::default();
+        let last_attempt = Instant::now();
         let wakeups = numbers.map(|number| {
             let wakeup = Arc::new(Notify::new());
             blocked
@@ -301,7 +303,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn long_queue_wakes_one_waiter_per_element() {
         let list = |version, len| Some(CollectionState { version, len, is_stream: false });
-        let (mut blocked, last_attempt) = (BlockedKey::default(), Instant::now());
+        let mut blocked = BlockedKey::default();
+        let last_attempt = Instant::now();
         for number in 0..100 {
             blocked
                 .clients
@@ -321,7 +324,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wakeup_of_a_departed_client_passes_to_the_next_waiter() {
         let list = Some(CollectionState { version: 7, len: 3, is_stream: false });
-        let (all, keys) = (BlockedKeys::default(), [Key::new(0, b"k").unwrap()]);
+        let all = BlockedKeys::default();
+        let keys = [Key::new(0, b"k").unwrap()];
         let (mut blocked, _) = blocked_key([0, 1, 2]);
         let position = *blocked.clients.keys().next().unwrap();
         blocked.wake_ready(list);
@@ -342,7 +346,8 @@ mod tests {
             bell.notified().await;
         }
         // One waiter tried after the change. The other tried before it, but registers only now.
-        let (now, wakeup) = (Instant::now(), Arc::new(Notify::new()));
+        let now = Instant::now();
+        let wakeup = Arc::new(Notify::new());
         for (number, last_attempt) in [(3, now), (4, now - WAKEUP_TIMEOUT)] {
             blocked.clients.insert((now, number), KeyWaiter { wakeup: wakeup.clone(), last_attempt });
         }

@@ -255,7 +255,8 @@ mod tests {
 
     #[test]
     fn page_starts_after_position_and_filters_by_key() {
-        let (map, recent) = (TtlMap::new(), ChangeBuffer::new(Arc::default()));
+        let map = TtlMap::new();
+        let recent = ChangeBuffer::new(Arc::default());
         recent.add(0, vec![]);
         recent.add(1, vec![put(1), put(2)]);
         recent.add(2, vec![put(10)]);
@@ -288,8 +289,9 @@ mod tests {
 
     #[test]
     fn position_in_lost_entries_is_compacted_despite_index_reuse() {
-        let (mut map, recent, mut packer) =
-            (TtlMap::new(), ChangeBuffer::new(Arc::default()), BatchBuilder::new());
+        let mut map = TtlMap::new();
+        let recent = ChangeBuffer::new(Arc::default());
+        let mut packer = BatchBuilder::new();
         recent.add(0, vec![]);
         packer.push(&Command::SkipVersions(SkipVersions));
         map.apply(&packer.finish(1, 1)).unwrap();
@@ -302,7 +304,8 @@ mod tests {
 
     #[test]
     fn compacted_or_unbuffered_changes_are_reported() {
-        let (map, recent) = (TtlMap::new(), ChangeBuffer::new(Arc::default()));
+        let map = TtlMap::new();
+        let recent = ChangeBuffer::new(Arc::default());
         recent.add(8, vec![put(1)]);
         let page = |applied, index| recent.page(&map, applied, &after(index, u32::MAX, b""));
         assert_eq!(versions(page(8, 7)), Some(vec![1]));
@@ -311,7 +314,8 @@ mod tests {
         let many = (recent.shared.bytes_max / bytes_of(&put(1))) as u64;
         (9..9 + many).for_each(|index| recent.add(index, vec![put(index)]));
         assert_eq!(page(8 + many, 7), None);
-        let (from, length) = (8 + many - 2_000, CHANGES_PAGE_MAX as u64);
+        let from = 8 + many - 2_000;
+        let length = CHANGES_PAGE_MAX as u64;
         let full = page(8 + many, from).unwrap();
         let end = from + length;
         assert_eq!((full.changes.len(), full.end.index, full.revision.0), (CHANGES_PAGE_MAX, end, end));

@@ -80,7 +80,8 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
     let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
-    let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
+    let replaces = query.flag("replace")?;
+    let values_max = app.node.config().value_max;
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
     let prepare = |copied: CopiedKey| {
@@ -189,8 +190,8 @@ mod tests {
     #[test]
     fn empty_collection_is_rejected() {
         for (elements, is_read) in [(&["one"][..], true), (&[], false)] {
-            let (value, content) =
-                (Default::default(), Content::Collection(Collection::List(elements.iter().collect())));
+            let value = Default::default();
+            let content = Content::Collection(Collection::List(elements.iter().collect()));
             let entry =
                 Entry { value, len: 0, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
             let mut body = Vec::new();

@@ -86,7 +86,8 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
     }
-    let (mut operations, mut budget) = (Vec::with_capacity(batch.operations.len()), YieldBudget::start());
+    let mut operations = Vec::with_capacity(batch.operations.len());
+    let mut budget = YieldBudget::start();
     for text in &batch.operations {
         operations.push(parse(&app, &caller, &query, text));
         budget.yield_if_exhausted().await;
@@ -191,7 +192,8 @@ async fn run_in_order(
 ) -> Result<Vec<Box<RawValue>>> {
     let mut results = Vec::with_capacity(operations.len());
     for run in operations.chunk_by(|a, b| kind_of(a) == kind_of(b)) {
-        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        let mut reads = Vec::new();
+        let mut writes = Vec::new();
         for &operation in run {
             match operation {
                 Ok(BatchOperation::Read(target, read)) => reads.push((target, read.clone())),

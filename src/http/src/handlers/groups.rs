@@ -137,7 +137,8 @@ pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) ->
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
+    let local = admin.query.flag("local")?;
+    let digest = admin.query.flag("digest")?;
     let group = group(request.uri())?;
     json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }

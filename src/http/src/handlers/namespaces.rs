@@ -45,7 +45,8 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(&app.node, request.uri())?, namespace_name(&request)?);
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
+    let name = namespace_name(&request)?;
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
@@ -86,7 +87,8 @@ async fn configure(
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, name) = (AdminRequest::parse(&app.node, request.uri())?, namespace_name(&request)?);
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
+    let name = namespace_name(&request)?;
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     json(&NamespaceDeleted { deleted: true, name })
 }

@@ -65,7 +65,8 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, id) = (AdminRequest::parse(&app.node, request.uri())?, id(&request)?);
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
+    let id = id(&request)?;
     let users = admin.with_deadline(app.node.users().list()).await?;
     let token = users.stored().find(|user| id_of(user) == id).ok_or_else(unknown)?;
     json(&view(token))
@@ -84,7 +85,8 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (admin, id) = (AdminRequest::parse(&app.node, request.uri())?, id(&request)?);
+    let admin = AdminRequest::parse(&app.node, request.uri())?;
+    let id = id(&request)?;
     let caller = auth::caller(request.extensions())?;
     if admin.with_deadline(app.node.users().delete(&caller, |user| id_of(user) == id)).await? == 0 {
         return Err(unknown().into());
@@ -106,6 +108,8 @@ fn id_of(user: &User) -> String {
 
 fn view(user: &User) -> TokenView {
     let User { created_ms, expires_ms, operations_per_second, .. } = *user;
-    let (id, name, allow) = (id_of(user), user.name().to_owned(), user.permissions());
+    let id = id_of(user);
+    let name = user.name().to_owned();
+    let allow = user.permissions();
     TokenView { id, name, allow, created_ms, expires_ms, operations_per_second }
 }

@@ -218,7 +218,8 @@ fn write_event(
     match event {
         WatchEvent::Changed(delivered) => write_change(out, delivered)?,
         WatchEvent::Progress(known) => {
-            let (after, before) = (known.duration_since(received_at), received_at.duration_since(*known));
+            let after = known.duration_since(received_at);
+            let before = received_at.duration_since(*known);
             let at_ms = (after.as_micros() as i64 - before.as_micros() as i64).div_euclid(1000);
             serde_json::to_writer(
                 &mut *out,
@@ -251,11 +252,13 @@ fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::R
     let key = match what {
         ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
         ChangeKind::Flushed(_, slots) => {
-            let (slots, name) = (slots.spans(), None);
+            let slots = slots.spans();
+            let name = None;
             return serde_json::to_writer(out, &InvalidatedSlots { slots, name, version: *version });
         }
         ChangeKind::Invalidated(invalidation, slots) => {
-            let (slots, name) = (slots.spans(), Some(InvalidatedName::of(invalidation)));
+            let slots = slots.spans();
+            let name = Some(InvalidatedName::of(invalidation));
             return serde_json::to_writer(out, &InvalidatedSlots { slots, name, version: *version });
         }
         ChangeKind::AcquiredSlots(..) => {

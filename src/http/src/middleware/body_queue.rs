@@ -62,7 +62,8 @@ mod tests {
     async fn body_waits_for_capacity_and_for_earlier_bodies() {
         let queue = BodyQueue::default();
         let first = queue.admit(6, 10).await;
-        let (mut large, mut small) = (pin!(queue.admit(1000, 10)), pin!(queue.admit(1, 10)));
+        let mut large = pin!(queue.admit(1000, 10));
+        let mut small = pin!(queue.admit(1, 10));
         assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
         drop(first);
         let large = large.now_or_never().unwrap();

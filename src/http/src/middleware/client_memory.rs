@@ -21,7 +21,8 @@ use crate::limits::HTTP_HEAD_BYTES_MAX;
 /// handler keeps them after it has dropped the body.
 pub(crate) fn charge_request(body: Body, account: &Arc<ClientAccount>) -> (Body, Arc<Mutex<MemoryCharge>>) {
     let guard = Arc::new(Mutex::new(account.buffer()));
-    let (charge, mut received) = (guard.clone(), 0);
+    let charge = guard.clone();
+    let mut received = 0;
     let on_chunk = move |chunk: Bytes| {
         received += chunk.len();
         charge.lock().set(received);

@@ -158,7 +158,8 @@ mod tests {
         let all = names(Config { allowed_hosts: vec!["*".into()], ..Config::default() });
         assert!(all.allows("any.example"));
         assert!(AllowedHosts::from_config(&Config { auth: true, ..Config::default() }).is_none());
-        let (tls_cert, tls_key) = (Some("c".into()), Some("k".into()));
+        let tls_cert = Some("c".into());
+        let tls_key = Some("k".into());
         assert!(AllowedHosts::from_config(&Config { tls_cert, tls_key, ..Config::default() }).is_none());
     }
 }

@@ -29,7 +29,9 @@ pub(super) struct OperationSpec {
 impl OperationSpec {
     /// Creates an operation from its tag, its unique id and a short summary.
     pub(super) fn new(tag: &'static str, id: &'static str, summary: &'static str) -> Self {
-        let (parameters, kinds, responses) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let parameters = Vec::new();
+        let kinds = Vec::new();
+        let responses = BTreeMap::new();
         Self {
             tag,
             id,

@@ -271,7 +271,8 @@ impl Parameter {
     }
 
     fn describe(&self) -> Value {
-        let (required, schema) = (self.is_required, (self.schema)());
+        let required = self.is_required;
+        let schema = (self.schema)();
         json!({ "name": self.name, "in": self.location, "description": self.text, "required": required, "schema": schema })
     }
 }

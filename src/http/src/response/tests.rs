@@ -24,7 +24,8 @@ fn entry() -> Entry {
 }
 
 fn read(entry: Option<Entry>) -> ReadOk {
-    let (consistency, staleness_ms) = (Consistency::Local, Some(12));
+    let consistency = Consistency::Local;
+    let staleness_ms = Some(12);
     ReadOk {
         group: 5,
         entry,
@@ -70,7 +71,8 @@ fn body(response: &KeyResponse<'_>) -> Value {
 
 #[test]
 fn entry_is_serialised_as_documented() {
-    let (target, read) = (namespaced_key(b"user:42"), read(Some(entry())));
+    let target = namespaced_key(b"user:42");
+    let read = read(Some(entry()));
     let expected = json!({
         "ns": "default", "key": "user:42", "value": {"name": "Ann"}, "version": 734,
         "created_ms": 10_000, "modified_ms": 10_500, "expires_in_ms": 29_120,
@@ -141,7 +143,8 @@ fn write_responses_describe_the_new_state() {
     });
     assert_eq!((response.status, body(&response)), (StatusCode::OK, expected));
 
-    let (suffix, content) = (Bytes::new(), Content::Text);
+    let suffix = Bytes::new();
+    let content = Content::Text;
     let append = Command::Append(Append {
         key: target.key.clone(),
         suffix,

@@ -101,7 +101,8 @@ pub(crate) struct ExactRestore<'a> {
 impl ExactRestore<'_> {
     /// Returns the changes to each namespace, without making them.
     pub(crate) async fn plan(&self) -> Result<Vec<NamespacePlan>, Failure> {
-        let (mut plans, mut planned) = (Vec::new(), BTreeSet::new());
+        let mut plans = Vec::new();
+        let mut planned = BTreeSet::new();
         for (view, sources) in self.namespaces().await? {
             plans.push(NamespacePlan {
                 namespace: view.name.clone(),
@@ -142,7 +143,8 @@ impl ExactRestore<'_> {
             if listed_as != view.name {
                 continue;
             }
-            let (number, mut sources) = (view.db.to_string(), Vec::new());
+            let number = view.db.to_string();
+            let mut sources = Vec::new();
             for (&id, name) in self.names {
                 if *name == view.name || (*name == number && self.is_explicit) {
                     sources.push(id);
@@ -172,7 +174,8 @@ impl ExactRestore<'_> {
     ) -> Result<u64, Failure> {
         let phase = if sender.is_some() { "deleting" } else { "comparing" };
         let progress = Progress::start(self.format, phase, Unit::Keys).with_total(view.keys);
-        let (mut scan, mut count) = (self.target.scan(&view.name), 0);
+        let mut scan = self.target.scan(&view.name);
+        let mut count = 0;
         while let Some(mut names) = scan.next_page().await? {
             progress.counter.add(names.len() as u64);
             names.retain(|name| !self.index.contains(sources, name));

@@ -242,7 +242,8 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
     let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
     let took = started.elapsed().as_secs_f64();
-    let (keys, size) = (plural(saved.keys, "key"), format_bytes(saved.bytes));
+    let keys = plural(saved.keys, "key");
+    let size = format_bytes(saved.bytes);
     Ok(session.output.result(&format!("{}: {keys}, {size}, in {took:.1} s", saved.name), &summary)?)
 }
 
@@ -359,11 +360,14 @@ async fn restore(
     selection: BackupSelection,
     options: &RestoreArgs,
 ) -> Result<(), Failure> {
-    let (started, format, only) = (Instant::now(), session.output.format, options.ns.as_deref());
+    let started = Instant::now();
+    let format = session.output.format;
+    let only = options.ns.as_deref();
     let prompts = options.exact && !options.dry_run && needs_confirmation(options.yes)?;
     let (name, head, keys) = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
-    let (mut total, mut index) = (0, KeyIndex::default());
+    let mut total = 0;
+    let mut index = KeyIndex::default();
     let mut demand = Demand::new(if options.keep_ttl { head.taken_ms } else { wall_ms() });
     // Verify the entire backup first, so that a corrupt one changes nothing.
     check(keys, format, |copied| {

@@ -275,7 +275,8 @@ impl<'a> Loader<'a> {
 
     async fn flush(&mut self) -> Result<(), Failure> {
         (self.queued_bytes, self.queued_commands, self.spans_databases) = (0, 0, false);
-        let (keys, commands) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.commands));
+        let keys = std::mem::take(&mut self.keys);
+        let commands = std::mem::take(&mut self.commands);
         self.node.import(keys, true, Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
         let batches = commands.into_iter().map(|(database, commands)| self.execute_in(database, commands));
         try_join_all(batches).await.map(drop)

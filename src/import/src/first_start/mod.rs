@@ -167,7 +167,8 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         warn_of_unused_files(config, Some(files));
     }
     if bytes > config.memory_max {
-        let (used, limit) = (format_bytes(bytes), format_bytes(config.memory_max));
+        let used = format_bytes(bytes);
+        let limit = format_bytes(config.memory_max);
         warn!(
             used,
             limit, "the imported data exceeds the memory limit, so keys are evicted or writes are refused"

@@ -57,7 +57,8 @@ fn has_entries(dir: &Path) -> bool {
 
 /// Returns the base file and then the incremental files. Each line has pairs such as `file NAME seq 1 type b`.
 fn parse_manifest(manifest: &[u8], dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let (mut bases, mut increments) = (Vec::new(), Vec::new());
+    let mut bases = Vec::new();
+    let mut increments = Vec::new();
     for (index, line) in manifest.split(|byte| *byte == b'\n').enumerate() {
         if line.trim_ascii().is_empty() || line.starts_with(b"#") {
             continue;

@@ -241,7 +241,9 @@ mod tests {
         std::fs::write(&cert, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();
         let dialer = Dialer::from_files(&ca, None).unwrap();
-        let (tls_cert, tls_key, peer_tls_ca) = (Some(cert), Some(key), Some(ca));
+        let tls_cert = Some(cert);
+        let tls_key = Some(key);
+        let peer_tls_ca = Some(ca);
         let config = Config { tls_cert, tls_key, peer_tls_ca, ..Config::default() };
         let identity = Security::load(&config).unwrap().clients().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

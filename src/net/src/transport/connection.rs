@@ -136,7 +136,8 @@ async fn write_all(
     end: &impl ConnectionEnd,
     context: &TransportContext,
 ) -> Result<(), CloseReason> {
-    let (mut batch, mut pack) = (Vec::new(), Pack::default());
+    let mut batch = Vec::new();
+    let mut pack = Pack::default();
     loop {
         end.take(&mut batch)?;
         if batch.is_empty() {

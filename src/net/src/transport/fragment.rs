@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn inconsistent_fragments_are_rejected() {
         let mut large = frame(1, 2 * FRAGMENT_BYTES - 1);
-        let (announcement, fragment) = (begin(&large), split_next(&mut large));
+        let announcement = begin(&large);
+        let fragment = split_next(&mut large);
         assert_eq!(Reassembly::default().add(fragment.clone()), Err(FrameError::BadFragment));
 
         let mut reassembly = Reassembly::default();

@@ -96,7 +96,8 @@ impl Hello {
             2 => Lane::Liveness,
             _ => return Err(HandshakeError::Malformed),
         };
-        let (node, cluster) = (body.try_get_u64_le()?, body.try_get_u128_le()?);
+        let node = body.try_get_u64_le()?;
+        let cluster = body.try_get_u128_le()?;
         Ok(Self { lane, node, cluster, expected: body.try_get_u64_le()?, version })
     }
 
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn adjacent_protocol_versions_are_accepted() {
-        let (before, after) = (PROTOCOL_VERSION.saturating_sub(1), PROTOCOL_VERSION + 1);
+        let before = PROTOCOL_VERSION.saturating_sub(1);
+        let after = PROTOCOL_VERSION + 1;
         for (theirs, expected) in [
             (before.wrapping_sub(1), Err(HandshakeError::Version { theirs: before.wrapping_sub(1) })),
             (before, Ok(Hello { version: before, ..HELLO })),

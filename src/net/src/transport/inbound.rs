@@ -112,7 +112,8 @@ pub(super) async fn accept_all(
             tracing::warn!(max = shared.context.tuning.inbound_max, "too many peer connections, one refused");
             continue;
         };
-        let (peer, handler) = (Arc::clone(&shared), Arc::clone(&handler));
+        let peer = Arc::clone(&shared);
+        let handler = Arc::clone(&handler);
         let Some((ticket, displaced)) = handshakes.admit() else { continue };
         shared.context.spawn(async move {
             tokio::select! {

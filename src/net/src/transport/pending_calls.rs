@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn only_calls_that_were_sent_are_lost() {
         let mut pending = Pending::default();
-        let (mut sent, mut queued) = (pending.add(1), pending.add(2));
+        let mut sent = pending.add(1);
+        let mut queued = pending.add(2);
         assert!(pending.mark_sent(1));
         let unsent = CallError::NotSent("down".into());
         pending.fail_all("broke", &unsent);

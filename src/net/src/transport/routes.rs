@@ -121,7 +121,8 @@ impl RouteTable {
 
     fn choose_route(&mut self, peer: NodeId) {
         let current = self.link(peer).route;
-        let (preferred, current_ms) = (self.preferred_route(peer), self.round_trip_over(current, peer));
+        let preferred = self.preferred_route(peer);
+        let current_ms = self.round_trip_over(current, peer);
         let patience = match (current, preferred) {
             // Without the delay, a peer that has just failed would still look reachable in the reports of the others.
             (Route::Direct, _) => Some(REROUTE_AFTER),
@@ -306,7 +307,8 @@ mod tests {
         }
 
         fn impaired(&self, seen_by: NodeId) -> Vec<NodeId> {
-            let (connectivity, voters) = (self.0[&seen_by].connectivity(), self.0.keys().copied().collect());
+            let connectivity = self.0[&seen_by].connectivity();
+            let voters = self.0.keys().copied().collect();
             self.0.keys().copied().filter(|&node| connectivity.is_impaired(node, &voters)).collect()
         }
     }

@@ -120,7 +120,8 @@ impl Functions {
 fn encode(libraries: &Libraries) -> Result<Vec<u8>> {
     let mut encoded = Vec::new();
     put_value(&mut encoded, libraries);
-    let (count, bytes) = (libraries.all().count(), encoded.len());
+    let count = libraries.all().count();
+    let bytes = encoded.len();
     if count > LIBRARIES_MAX || bytes > LIBRARIES_BYTES_MAX {
         let detail = format!(
             "the cluster would have {count} function libraries of {bytes} bytes in total: the limits are \

@@ -54,7 +54,8 @@ impl Scripts {
             );
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
-        let (content, condition) = (Content::Octets, Condition::None);
+        let content = Content::Octets;
+        let condition = Condition::None;
         let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
         let bytes = code.len();
         let set = Command::Set(Set { key, value: code, content, expiry, condition });
@@ -80,7 +81,9 @@ impl Scripts {
     async fn charge(&self, user: &str, sha: &str, bytes: usize) -> Result<Txn> {
         let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;
-        let (mut count, mut total, mut is_new) = (1, bytes as u64, true);
+        let mut count = 1;
+        let mut total = bytes as u64;
+        let mut is_new = true;
         if let Some(Content::Collection(Collection::Hash(sizes))) = entry.as_ref().map(|entry| &entry.content)
         {
             is_new = !sizes.contains(sha.as_bytes());
@@ -99,7 +102,8 @@ impl Scripts {
         }
         let unchanged = entry.map_or(Condition::Absent, |entry| Condition::Version(entry.version));
         let watched = if is_new { vec![(ledger.clone(), unchanged)] } else { Vec::new() };
-        let (ttl_ms, size) = (SCRIPTS_LOADED_FOR.as_millis().to_string(), (bytes as u64).to_le_bytes());
+        let ttl_ms = SCRIPTS_LOADED_FOR.as_millis().to_string();
+        let size = (bytes as u64).to_le_bytes();
         let arguments =
             [ttl_ms.as_bytes(), b"always", sha.as_bytes(), &size].map(Bytes::copy_from_slice).to_vec();
         let command = CollectionCommand::find(b"hsetex").expect("the table has this command");

@@ -172,7 +172,8 @@ impl MetadataStore {
                 continue;
             };
             let mut found = meta.reads().read_stale(&query_keys([key(), users_key()])).into_lookups();
-            let (metadata, users) = (found.next(), found.next());
+            let metadata = found.next();
+            let users = found.next();
             on_users(users);
             if let Some(Lookup::Hit(entry)) = metadata
                 && entry.version != seen

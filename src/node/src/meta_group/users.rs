@@ -301,7 +301,8 @@ impl Users {
 
     /// Replaces all users with those of this node's configuration, whose ACL file is read again.
     pub async fn load_file(&self, caller: &User) -> Result<()> {
-        let (config, namespace) = (self.config.clone(), self.namespace_numbers().await?);
+        let config = self.config.clone();
+        let namespace = self.namespace_numbers().await?;
         let has_all_channels = self.authenticator.has_all_channels();
         let read = move || configured_users(&config, RuleContext { has_all_channels, namespace: &namespace });
         let users = blocking::run(read).await.map_err(|error| Error::internal(error.to_string()))?;

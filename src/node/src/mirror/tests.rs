@@ -40,7 +40,9 @@ struct OneCluster {
 }
 
 fn entry(value: Bytes, version: u64, modified_ms: u64) -> Entry {
-    let (len, content, created_ms) = (value.len() as u64, Content::Octets, modified_ms);
+    let len = value.len() as u64;
+    let content = Content::Octets;
+    let created_ms = modified_ms;
     Entry { value, len, content, version, deadline: None, created_ms, modified_ms }
 }
 
@@ -72,7 +74,8 @@ impl OneCluster {
     fn delete(&mut self) {
         if self.entry.take().is_some() {
             self.version += 1;
-            let (time_ms, version) = (self.time_ms, self.version);
+            let time_ms = self.time_ms;
+            let version = self.version;
             self.changes.push(Change::Delete(KnownDeletion { time_ms, version }));
         }
     }

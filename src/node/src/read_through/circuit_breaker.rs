@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_until_a_request_succeeds() {
-        let (mut breaker, mut now) = (Breaker::default(), Instant::now());
+        let mut breaker = Breaker::default();
+        let mut now = Instant::now();
         for _ in 1..ORIGIN_FAILURES_MAX {
             breaker.record(false, now);
             assert_eq!(breaker.open_for(now), None);

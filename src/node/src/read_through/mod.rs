@@ -127,7 +127,8 @@ impl Loaders {
         match all.get(&namespace) {
             Some(loader) if loader.settings == settings => loader.clone(),
             _ => {
-                let (breaker, permits) = (Mutex::default(), Semaphore::new(CONCURRENT_LOADS_MAX));
+                let breaker = Mutex::default();
+                let permits = Semaphore::new(CONCURRENT_LOADS_MAX);
                 let loader = Arc::new(Loader { settings, breaker, permits });
                 all.insert(namespace, loader.clone());
                 loader
@@ -222,7 +223,8 @@ impl ReadThrough<'_> {
             let is_there = first_read.is_some_and(|found| found.entry.is_some());
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
-        let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
+        let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
+        let refresh = loader.settings.refresh();
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         let owner = self.node.id().to_string();
         loop {
@@ -233,7 +235,8 @@ impl ReadThrough<'_> {
                 .await?;
             match lease {
                 FillLease::Granted(token) => {
-                    let (node, key) = (self.node.clone(), key.clone());
+                    let node = self.node.clone();
+                    let key = key.clone();
                     // The fetch continues if its reader disconnects, because other readers wait for it.
                     let fetched =
                         tokio::spawn(async move { node.read_through().fill(&loader, &key, token).await });
@@ -305,7 +308,9 @@ impl ReadThrough<'_> {
         };
         if !matches!(written, Ok(WriteOk { reply: Reply::Written(_), .. })) {
             // A value that does not fit leaves its lease in place. The reader need not wait for an unavailable group again.
-            let (node, key, deadline) = (self.node.clone(), key.clone(), Instant::now() + LOAD_WRITE_WITHIN);
+            let node = self.node.clone();
+            let key = key.clone();
+            let deadline = Instant::now() + LOAD_WRITE_WITHIN;
             tokio::spawn(
                 async move { node.fill_leases().renew(&key, token, Duration::ZERO, deadline).await },
             );

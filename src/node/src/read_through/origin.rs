@@ -81,7 +81,8 @@ fn count_dot_segments(url: &str) -> usize {
 /// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it must not be cached.
 /// `no-cache` counts as that, because the loader does not revalidate.
 fn expiry(headers: &HeaderMap) -> Option<Expiry> {
-    let (mut max_age, mut shared_max_age) = (None, None);
+    let mut max_age = None;
+    let mut shared_max_age = None;
     for header in headers.get_all(CACHE_CONTROL) {
         for directive in String::from_utf8_lossy(header.as_bytes()).split(',') {
             let (name, argument) = directive.split_once('=').unwrap_or((directive, ""));

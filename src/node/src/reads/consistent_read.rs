@@ -146,7 +146,9 @@ mod tests {
 
     /// A read from `group` at `revision`, of a key whose entry has version `entry`, or of an absent key.
     fn found(group: GroupId, revision: u64, entry: Option<u64>) -> ReadOk {
-        let (content, created_ms, modified_ms) = (Content::Text, 1, 1);
+        let content = Content::Text;
+        let created_ms = 1;
+        let modified_ms = 1;
         let value = Bytes::new();
         let entry = entry.map(|version| Entry {
             value,

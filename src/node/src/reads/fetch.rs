@@ -154,7 +154,8 @@ impl Views {
                 return Err(Declined::Error(error.group(group)));
             }
         };
-        let (value, base) = (Value::of(&entry), base.and_then(|base| self.router.storage.views.take(base)));
+        let value = Value::of(&entry);
+        let base = base.and_then(|base| self.router.storage.views.take(base));
         let mut writer = match &base {
             Some(base) => ValueWriter::changes(base, value.clone(), chunk_bytes()),
             None => ValueWriter::new(value.clone(), chunk_bytes()),

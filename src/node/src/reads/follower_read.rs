@@ -128,7 +128,8 @@ impl Reader {
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
     ) -> Option<GroupResponse> {
-        let (reads, is_lease) = (replica.reads(), read.consistency == Consistency::Lease);
+        let reads = replica.reads();
+        let is_lease = read.consistency == Consistency::Lease;
         let leader = replica.status().last_leader().filter(|&leader| leader != self.router.id)?;
         if reads.is_lagging() || self.router.check_log(replica.id()).is_err() {
             return None;

@@ -71,7 +71,8 @@ impl Reader {
                 return Ok(found);
             }
         }
-        let (read, has_timed_out) = (&read, &AtomicBool::new(false));
+        let read = &read;
+        let has_timed_out = &AtomicBool::new(false);
         let attempt = |node| async move {
             let reached = self.monotonic.reached(group);
             let is_older = |found: &GroupResponse| !self.monotonic.admit(group, reached, &found.reading);

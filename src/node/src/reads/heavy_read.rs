@@ -78,7 +78,8 @@ impl Views {
     }
 
     fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
-        let (id, count) = (FrozenViews::new_id(), selection.count());
+        let id = FrozenViews::new_id();
+        let count = selection.count();
         let data = Frozen::Value { key, version: entry.version, value: Value::of(entry) };
         let encode = move |data: &Frozen, cursor| {
             let Frozen::Value { value: Value { content: Content::Collection(collection), .. }, .. } = data
@@ -134,7 +135,8 @@ impl Views {
         keys: &[(Key, ValuePart)],
         found: &mut Vec<Lookup>,
     ) -> Result<()> {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for ((_, part), lookup) in keys.iter().zip(found.iter_mut()) {
             if let Lookup::Hit(entry) = lookup {
                 if let Some(DeferredRead::Range(key, selection)) = entry.deferred() {

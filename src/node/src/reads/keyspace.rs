@@ -111,7 +111,8 @@ impl Reader {
             (scope, _) => scope,
         };
         let limit = scan.limit.clamp(1, SCAN_KEYS_MAX);
-        let (mut page, mut position) = (PageBuilder::default(), Some(from));
+        let mut page = PageBuilder::default();
+        let mut position = Some(from);
         let mut slots = self.slots_of_keys(limit, from.slot());
         for _ in 0..SCAN_ROUNDS_MAX {
             let Some(from) = position else { break };
@@ -144,7 +145,8 @@ impl Reader {
         let group = self.router.metadata().and_then(|metadata| metadata.group_of(slot));
         let Some(replica) = group.and_then(|group| self.router.storage.replicas.get(group)) else { return 1 };
         let map = replica.map().read();
-        let (stored, slots) = (map.stats().keys as usize, map.owned().1.len());
+        let stored = map.stats().keys as usize;
+        let slots = map.owned().1.len();
         (keys * slots).checked_div(stored).map_or(SLOTS.into(), |slots| slots + 1)
     }
 
@@ -199,7 +201,8 @@ impl Reader {
         limit: usize,
         deadline: Instant,
     ) -> Result<Vec<Key>> {
-        let (consistency, values) = (Consistency::Linearizable, false);
+        let consistency = Consistency::Linearizable;
+        let values = false;
         for start in [from.to_number(), 0] {
             let mut scan = Scan { namespace, scope, cursor: start, limit, values, consistency };
             loop {
@@ -330,7 +333,8 @@ impl QueryPlan {
             Scope::Slot(slot) => (slot.max(from), slot),
             Scope::All | Scope::LedHere => (from, SLOTS - 1),
         };
-        let (mut plan, mut count) = (Self::default(), 0);
+        let mut plan = Self::default();
+        let mut count = 0;
         for range in
             metadata.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group))
         {

@@ -87,7 +87,8 @@ impl Reader {
     ) -> Vec<Result<ReadOk>> {
         let mut results: ReadResults = found.into_iter().map(Some).collect();
         results.resize_with(reads.len(), || None);
-        let (mut missing, mut charge) = (usize::MAX, current_client_buffer());
+        let mut missing = usize::MAX;
+        let mut charge = current_client_buffer();
         while let left @ 1.. = results.iter().filter(|result| result.is_none()).count() {
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
             if replace(&mut missing, left) == left {
@@ -190,7 +191,8 @@ impl Reader {
             reads,
             (!may_be_stale).then(|| proof(consistency)),
             |entry, map, time_ms| {
-                let (revision, last_cross_group_commit) = (map.revision(), map.txns().last_commit());
+                let revision = map.revision();
+                let last_cross_group_commit = map.txns().last_commit();
                 Ok(ReadOk {
                     group,
                     entry,
@@ -207,7 +209,8 @@ impl Reader {
     /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys and
     /// this node's prepares, and the values are small.
     pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
-        let (mut found, mut bytes) = (Vec::with_capacity(reads.len()), 0);
+        let mut found = Vec::with_capacity(reads.len());
+        let mut bytes = 0;
         for read in reads.chunks(1) {
             let group = self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
             let one = self.read_at_once(group, read, true).pop()?.ok()?;

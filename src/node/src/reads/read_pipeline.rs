@@ -25,7 +25,9 @@ impl Reader {
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
         let mut results = Vec::new();
-        let (mut bytes, mut rounds, started) = (0, 0, Instant::now());
+        let mut bytes = 0;
+        let mut rounds = 0;
+        let started = Instant::now();
         while results.len() < reads.len() {
             let required = required.saturating_sub(results.len());
             // Slow rounds must not add up to a timeout.

@@ -87,11 +87,12 @@ impl Reader {
                 Duration::from_millis(self.router.storage.own_config.request_timeout / FIRST_REFRESH_DIVISOR);
             Box::pin(refresh(&self.read_indexes, replica, within)).await;
         }
-        let (staleness, undecided_ms) =
-            (replica.reads().staleness(), replica.reads().undecided_for_ms(query));
+        let staleness = replica.reads().staleness();
+        let undecided_ms = replica.reads().undecided_for_ms(query);
         let reading = replica.reads().read_stale(query);
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.reads().begin_refresh() {
-            let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
+            let read_indexes = self.read_indexes.clone();
+            let replica = replica.clone();
             let within = self.router.with_round_trips(READ_ATTEMPT_MAX);
             task::spawn(async move {
                 refresh(&read_indexes, &replica, within).await;

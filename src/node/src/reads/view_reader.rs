@@ -43,7 +43,8 @@ impl Drop for ViewReader {
         if self.node == self.storage.id {
             self.storage.views.remove(self.id);
         } else if let Ok(runtime) = Handle::try_current() {
-            let (transport, node) = (self.storage.transport.clone(), self.node);
+            let transport = self.storage.transport.clone();
+            let node = self.node;
             let body = wire::encode(|out| put_value(out, &(self.id, ViewRequest::Release)));
             runtime.spawn(async move {
                 // If the message is lost, the view expires.

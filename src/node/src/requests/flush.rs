@@ -112,7 +112,8 @@ fn clear_error(error: Error, left: &SlotSet) -> Error {
 /// Collects the results of a change to several groups. If only some failed, the outcome is unknown.
 fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
     let all = outcomes.len();
-    let (mut succeeded, mut failed) = (Vec::new(), Vec::new());
+    let mut succeeded = Vec::new();
+    let mut failed = Vec::new();
     outcomes.into_iter().for_each(|outcome| match outcome {
         Ok(response) => succeeded.push(response),
         Err(error) => failed.push(error),

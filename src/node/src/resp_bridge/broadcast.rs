@@ -154,7 +154,8 @@ impl Broadcasts {
         let mut input = Decoder::new(batch);
         let BatchHeader { stream, first, dropped_ms } = input.value()?;
         // No subscriber of this process is waiting for an older message.
-        let (uptime_ms, started_at) = (age_ms(self.started_at), Instant::now());
+        let uptime_ms = age_ms(self.started_at);
+        let started_at = Instant::now();
         // The lock keeps a batch that was sent again from overtaking the original.
         let mut expected = self.expected.lock();
         let (known_stream, next) = expected.entry(from).or_insert((stream, 0));
@@ -172,7 +173,8 @@ impl Broadcasts {
             redis.disconnect_subscribers();
         }
         *next = first.max(*next);
-        let (mut results, mut number) = (Vec::new(), first);
+        let mut results = Vec::new();
+        let mut number = first;
         while input.remaining() > 0 && (number == first || started_at.elapsed() < BROADCAST_TIME_SLICE) {
             let (age_ms, body): (u64, _) = (input.value()?, input.bytes()?);
             let redis = redis.filter(|_| number == *next && age_ms <= uptime_ms);

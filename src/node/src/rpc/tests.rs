@@ -68,7 +68,8 @@ fn query() -> impl Strategy<Value = GroupQuery> {
     let keys = vec((key(), part), 0..5).prop_map(GroupQuery::Keys);
     let walk = (any::<u16>(), slots(), position(), vec(any::<u8>(), 0..9), any::<(u32, u32, bool)>())
         .prop_map(|(namespace, slots, from, prefix, (limit, bytes, values))| {
-            let (limit, bytes) = (limit as usize, bytes as usize);
+            let limit = limit as usize;
+            let bytes = bytes as usize;
             GroupQuery::Page(ScanRequest { namespace, slots, from, prefix, limit, bytes, values })
         });
     let count = slots().prop_map(GroupQuery::Count);

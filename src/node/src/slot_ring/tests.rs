@@ -104,7 +104,8 @@ proptest! {
         let least = usize::from(SLOTS) / groups.len();
         let mut gained = 0;
         for &group in &groups {
-            let (own, had) = (after.slots_of(group).len(), before.slots_of(group).len());
+            let own = after.slots_of(group).len();
+            let had = before.slots_of(group).len();
             prop_assert!((least..=least + 1).contains(&own));
             gained += own.saturating_sub(had);
         }

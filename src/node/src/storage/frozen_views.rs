@@ -253,7 +253,8 @@ mod tests {
 
     /// Stores the view of a deleted string.
     fn insert(views: &FrozenViews, purpose: Purpose, mib: u64) -> u64 {
-        let (id, value) = (FrozenViews::new_id(), Bytes::from(vec![0; (mib * MIB) as usize]).into());
+        let id = FrozenViews::new_id();
+        let value = Bytes::from(vec![0; (mib * MIB) as usize]).into();
         let data = Frozen::Value { key: Key::new(0, b"k").unwrap(), version: id, value };
         views.insert(id, FrozenView::new(purpose, 1, data, |_, cursor| Ok(cursor))).unwrap();
         id

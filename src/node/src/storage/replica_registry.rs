@@ -225,7 +225,9 @@ impl Replicas {
         }
         let at_once = blocking::cores().min(self.deps.plan.loading_groups);
         let opening = |id| {
-            let (deps, floor, started) = (self.deps.clone(), self.floor(id), self.started);
+            let deps = self.deps.clone();
+            let floor = self.floor(id);
+            let started = self.started;
             // Each group opens in its own task, so that the groups also compute in parallel and not only wait
             // in parallel.
             tokio::spawn(async move { Group::open(id, &deps, floor, started).await })

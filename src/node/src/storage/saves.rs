@@ -153,7 +153,8 @@ impl Storage {
     /// # Errors
     /// If the file cannot be recorded or renamed.
     pub fn replace_dump(&self, finished: &Path, dump: &Path) -> anyhow::Result<()> {
-        let (old, new) = (dump_fingerprint(dump).ok(), dump_fingerprint(finished)?);
+        let old = dump_fingerprint(dump).ok();
+        let new = dump_fingerprint(finished)?;
         let mut known = self.identity.lock().identity.known_dumps.clone();
         known.insert(new.clone());
         self.identity.lock().set_known_dumps(known.clone())?;

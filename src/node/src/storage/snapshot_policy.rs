@@ -103,7 +103,8 @@ impl Policy {
         if paused {
             return None;
         }
-        let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.keys));
+        let mut bytes = self.threshold(stats.snapshot_bytes);
+        let mut changes = self.changes(stats.keys);
         if stats.filling {
             bytes =
                 bytes.saturating_add(stats.grown_bytes).max(self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR));

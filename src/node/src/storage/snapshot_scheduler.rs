@@ -129,8 +129,8 @@ impl Storage {
         loop {
             let before = self.map_bytes();
             let _ = timeout(SNAPSHOT_CHECK_INTERVAL, self.disk.needs_purge.notified()).await;
-            let (groups, filling) =
-                (self.replicas.all(), grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN);
+            let groups = self.replicas.all();
+            let filling = grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN;
             let policy = self.snapshot_policy();
             self.forget_closed(&groups);
             self.measure_snapshots().await;
@@ -173,17 +173,20 @@ impl Storage {
     /// returns. It is separate from [`Self::take_snapshots`], which may wait for minutes.
     pub async fn pace_transfers(self: Arc<Self>) {
         let deps = self.replicas.deps();
-        let (mut measured_at, mut written_before) = (Instant::now(), deps.log.stats().written_bytes);
+        let mut measured_at = Instant::now();
+        let mut written_before = deps.log.stats().written_bytes;
         loop {
             sleep(PACE_INTERVAL).await;
-            let (now, written) = (Instant::now(), deps.log.stats().written_bytes);
+            let now = Instant::now();
+            let written = deps.log.stats().written_bytes;
             deps.snapshot_throttle.adapt(
                 now - measured_at,
                 written - written_before,
                 self.config().snapshot_rate,
             );
             (measured_at, written_before) = (now, written);
-            let (policy, headroom_bytes) = (self.snapshot_policy(), self.disk.state().log_headroom_bytes);
+            let policy = self.snapshot_policy();
+            let headroom_bytes = self.disk.state().log_headroom_bytes;
             for group in self.replicas.all() {
                 group.pace_catch_ups(headroom_bytes);
                 let [_, new_bytes] = group.snapshots().log_bytes_and_new();
@@ -221,7 +224,8 @@ impl Storage {
             / SNAPSHOT_STAGGER_STEPS;
         let now = Instant::now();
         // Stagger the snapshots of groups that were opened at the same time.
-        let (opened, map_bytes) = (now.checked_sub(spread).unwrap_or(now), group.map().read().bytes());
+        let opened = now.checked_sub(spread).unwrap_or(now);
+        let map_bytes = group.map().read().bytes();
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [_, new_bytes] = group.snapshots().log_bytes_and_new();
         GroupStats {
@@ -255,7 +259,8 @@ impl Storage {
         if let Some(generation) = self.generation.clone() {
             blocking::run(move || generation.advance()).await.map_err(|error| error.to_string())?;
         }
-        let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
+        let started = Instant::now();
+        let map_bytes = group.map().read().bytes();
         let store = &self.replicas.deps().snapshots;
         let taking = group.snapshots().take(started + whole_state_timeout(map_bytes));
         let result = unless_full(taking, || store.full()).await;
@@ -356,7 +361,8 @@ mod tests {
 
     #[tokio::test]
     async fn snapshot_is_requested_but_not_awaited_when_full() {
-        let (requested, checks) = (Cell::new(false), Cell::new(0));
+        let requested = Cell::new(false);
+        let checks = Cell::new(0);
         let taking = async {
             requested.set(true);
             std::future::pending::<Result<(), ChangeError>>().await

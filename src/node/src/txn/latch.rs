@@ -46,7 +46,8 @@ impl Drop for GroupLatch {
             && let Ok(runtime) = Handle::try_current()
         {
             let request: LatchRequest = (*group, *id, 0, Vec::new());
-            let (transport, leader) = (transport.clone(), *leader);
+            let transport = transport.clone();
+            let leader = *leader;
             let body = wire::encode(|out| put_value(out, &request));
             runtime.spawn(async move {
                 // If the message is lost, the latch expires.

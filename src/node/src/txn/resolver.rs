@@ -45,7 +45,8 @@ impl Resolver {
         writer: Arc<Writer>,
         (queue, receiver): (mpsc::Sender<DecidedTxn>, mpsc::Receiver<DecidedTxn>),
     ) -> Self {
-        let (router, receiver) = (writer.router.clone(), Mutex::new(Some(receiver)));
+        let router = writer.router.clone();
+        let receiver = Mutex::new(Some(receiver));
         Self {
             router,
             writer,
@@ -66,7 +67,8 @@ impl Resolver {
     /// Delivers the queued decisions, and resolves overdue transactions. Never returns.
     pub async fn resolve_txns(self: Arc<Self>) {
         let Some(mut queue) = self.receiver.lock().take() else { return };
-        let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+        let mut decided = Vec::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);
         let mut health = self.router.storage.transport.watch_health();
         loop {

@@ -74,7 +74,8 @@ impl WatchCursor {
         let mut cursor = Self { cluster: input.u32()?, positions: BTreeMap::new() };
         while input.remaining() > 0 {
             let group = u32::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("group"))?;
-            let (index, item) = (input.varint()?, input.varint()?);
+            let index = input.varint()?;
+            let item = input.varint()?;
             let item = u32::try_from(item).map_err(|_| DecodeError::Invalid("position"))?.wrapping_sub(1);
             cursor.positions.insert(group, ChangePosition { index, item });
         }

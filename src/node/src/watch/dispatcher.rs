@@ -191,7 +191,8 @@ impl WatchDispatcher {
         confirmed_every: Duration,
     ) -> (Arc<Inbox>, WatchCursor) {
         let confirmed_every = confirmed_every.clamp(WATCH_CONFIRMED_WITHIN, WATCH_CONFIRMED_EVERY);
-        let (waiting, notify) = (Mutex::default(), Notify::new());
+        let waiting = Mutex::default();
+        let notify = Notify::new();
         let inbox = Inbox { keys: keys.clone(), confirmed_every, waiting, notify };
         let inbox = Arc::new(inbox);
         loop {

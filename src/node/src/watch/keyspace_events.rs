@@ -166,7 +166,8 @@ impl ClusterMetadata {
         if !events.has(event.class.letter()) {
             return Vec::new();
         }
-        let (key, name) = (event.key.user_key(), event.name.as_bytes());
+        let key = event.key.user_key();
+        let name = event.name.as_bytes();
         let message = |kind: &str, about: &[u8], text: &[u8]| {
             let channel = [format!("__{kind}@{namespace}__:").as_bytes(), about].concat();
             (Bytes::from(channel), Bytes::copy_from_slice(text))

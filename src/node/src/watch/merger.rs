@@ -105,7 +105,8 @@ impl ChangeMerger {
         self.has_more = pages.values().any(|page| page.changes.len() >= CHANGES_PAGE_MAX);
         let mut changes = Vec::new();
         loop {
-            let (mut moves_on, mut waits_for) = (false, Vec::new());
+            let mut moves_on = false;
+            let mut waits_for = Vec::new();
             for (&group, page) in &mut pages {
                 while let Some(next) = page.changes.front() {
                     // Several changes may share a revision, so only the earlier revisions are complete.

@@ -164,7 +164,8 @@ impl Watches {
         cursor: &WatchCursor,
         deadline: Instant,
     ) -> Option<GroupChanges> {
-        let (after, keys) = (Some(cursor.position(group)), WatchedKeys::Prefix(Vec::new()));
+        let after = Some(cursor.position(group));
+        let keys = WatchedKeys::Prefix(Vec::new());
         let request = ChangesAfter { after, keys };
         let page =
             read_page(&self.requests, group, request, Consistency::Linearizable, deadline).await.ok()??;
@@ -282,7 +283,8 @@ impl Watcher {
             while self.next_ready().is_some() {}
             return Ok(text.clone());
         }
-        let (mut out, mut next) = (Vec::new(), Some(first));
+        let mut out = Vec::new();
+        let mut next = Some(first);
         while let Some(event) = next {
             write(&mut out, &event, self.cursor())?;
             next = self.next_ready();
@@ -348,8 +350,8 @@ impl Watcher {
             match found {
                 Ok(ReadOk { entry, time_ms, .. }) => {
                     let delivered = &mut chunk[index];
-                    let (version, expected) =
-                        (entry.as_ref().map(|entry| entry.version), delivered.change().version);
+                    let version = entry.as_ref().map(|entry| entry.version);
+                    let expected = delivered.change().version;
                     if version >= Some(expected) || consistency == Consistency::Linearizable {
                         let entry = entry.filter(|entry| entry.version == expected);
                         delivered.is_large = entry.as_ref().is_some_and(|entry| entry.len > value_bytes_max);

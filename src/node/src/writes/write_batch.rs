@@ -142,7 +142,8 @@ impl Writer {
         let replies = if is_large_command(group, &request) {
             Box::pin(self.write_large(group, request, deadline)).await?
         } else {
-            let (class, count) = (Class::of(&request), request.count as usize);
+            let class = Class::of(&request);
+            let count = request.count as usize;
             let size = (count, request.commands.len());
             let ((index, first), completion, execution) = self.write_batches.join(
                 deadline,

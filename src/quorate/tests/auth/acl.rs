@@ -66,7 +66,8 @@ async fn requirepass_protects_both_protocols_and_gives_no_rights() {
 async fn one_change_applies_to_every_node() {
     let cluster = Cluster::of(3).await;
     let addr = |index: usize| cluster.servers[index].resp;
-    let (mut first, mut earlier) = (Redis::connect(addr(0)).await, Redis::connect(addr(2)).await);
+    let mut first = Redis::connect(addr(0)).await;
+    let mut earlier = Redis::connect(addr(2)).await;
     assert_eq!(first.call("ACL SETUSER app on >old ~* &news +@all").await, "+OK");
     learned(&cluster, 2, 0).await;
     assert_eq!(earlier.call("PING").await, "+PONG");

@@ -304,7 +304,8 @@ async fn every_command_requires_its_permission() {
     let named = names(&secured).await;
     assert_eq!(known.into_keys().collect::<Vec<_>>(), named, "left: this test, right: the server");
 
-    let (mut calls, mut wrongly_allowed) = ([0; 4], Vec::new());
+    let mut calls = [0; 4];
+    let mut wrongly_allowed = Vec::new();
     let mut root = secured.redis(AuthCluster::root()).await;
     let (mut tokens, (_, changing)) = (BTreeMap::new(), secured.token("changing", &["admin"]).await);
     for (permission, args) in commands() {

@@ -115,7 +115,8 @@ fn is_forbidden(response: &HttpResponse) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_requires_its_permission() {
     let secured = AuthCluster::single().await;
-    let (mut calls, mut made) = ([0; 4], 0);
+    let mut calls = [0; 4];
+    let mut made = 0;
     for (pattern, methods, access) in ENDPOINTS {
         for method in *methods {
             let what = format!("{method} {pattern}");

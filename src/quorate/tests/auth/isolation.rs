@@ -39,7 +39,8 @@ async fn token_without_permissions_is_refused_by_the_whole_command_table() {
     // Keys, channels and rights allow nothing without a rule for the command.
     let (_, token) = secured.token("nothing", &["~* &* admin metrics"]).await;
     let (_, queueing) = secured.token("queueing", &["~* &* +multi"]).await;
-    let (table, server) = (command_table(&secured).await, &secured.cluster.servers[0]);
+    let table = command_table(&secured).await;
+    let server = &secured.cluster.servers[0];
     assert!(table.len() > 250, "{}", table.len());
     for (addr, is_queued) in [(server.resp, false), (server.resp, true), (server.resp_cluster, false)] {
         let mut allowed = Vec::new();
@@ -81,7 +82,8 @@ async fn channel_rules_apply_to_commands_transactions_scripts_and_http() {
     let (_, token) = secured.token("news", &["&news.* +@all -@admin", "%R~* +@all -@admin db=default"]).await;
     let mut other = secured.redis(AuthCluster::root()).await;
     other.call("SUBSCRIBE secret").await;
-    let (mut subscriber, mut redis) = (secured.redis(&token).await, secured.redis(&token).await);
+    let mut subscriber = secured.redis(&token).await;
+    let mut redis = secured.redis(&token).await;
     assert_eq!(subscriber.call("SUBSCRIBE news.a").await, r#"["subscribe", "news.a", :1]"#);
     assert_eq!(subscriber.call("PSUBSCRIBE news.*").await, r#"["psubscribe", "news.*", :2]"#);
     assert_eq!(redis.call("PUBLISH news.a x").await, ":2");

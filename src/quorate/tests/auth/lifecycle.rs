@@ -33,7 +33,8 @@ async fn token_expires_on_time() {
 async fn revocation_applies_to_open_connections_and_transactions() {
     let secured = AuthCluster::single().await;
     let (id, token) = secured.token("t", &["~* +@all -@admin"]).await;
-    let (mut redis, mut queueing) = (secured.redis(&token).await, secured.redis(&token).await);
+    let mut redis = secured.redis(&token).await;
+    let mut queueing = secured.redis(&token).await;
     queueing.call("MULTI").await;
     assert_eq!(queueing.call("SET a 1").await, "+QUEUED");
     secured.as_root("DELETE", &format!("/v1/tokens/{id}"), "").await.json(200);

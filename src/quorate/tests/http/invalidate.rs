@@ -52,7 +52,8 @@ async fn invalidation_by_tag_or_prefix_is_immediate() {
 async fn retry_with_idempotency_key_returns_the_original_response() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
-    let (path, named) = ("/v1/kv/default/hits", [(IDEMPOTENCY_KEY, "\"a1\"")]);
+    let path = "/v1/kv/default/hits";
+    let named = [(IDEMPOTENCY_KEY, "\"a1\"")];
     let incr = r#"{"op":"incr","init":0}"#;
     let first = client.send("PATCH", path, &named, incr).await.json(200);
     assert_eq!(first["value"], 1);
@@ -79,7 +80,8 @@ async fn retry_with_idempotency_key_returns_the_original_response() {
 async fn absent_key_is_negatively_cached() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
-    let (path, fill) = ("/v1/kv/default/user:9", "/v1/kv/default/user:9?fill=30s");
+    let path = "/v1/kv/default/user:9";
+    let fill = "/v1/kv/default/user:9?fill=30s";
     let token = client.get(fill).await.header("X-Quorate-Fill").to_owned();
     let absent = r#"{"absent":true,"ttl_ms":60000}"#;
     let marked_absent = client.send("PUT", path, &[("X-Quorate-Fill", &token)], absent).await;
@@ -103,7 +105,8 @@ async fn absent_key_is_negatively_cached() {
 #[tokio::test(flavor = "multi_thread")]
 async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
     let cluster = Cluster::single().await;
-    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let client = cluster.client(0);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let path = "/v1/kv/default/k";
     let write = async || client.put(path, r#"{"value":"1","tags":["t"]}"#).await.header("etag").to_owned();
     let tags = async || client.get(path).await.json(200)["tags"].clone();
@@ -132,7 +135,8 @@ async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
         assert_eq!(tags().await, json!(["t"]), "{patch}");
     }
     // This is the request that the console sends for an edited value.
-    let (version, raw) = (write().await, "/v1/raw/default/k?ttl=90s&keep_tags=true");
+    let version = write().await;
+    let raw = "/v1/raw/default/k?ttl=90s&keep_tags=true";
     client.send("PUT", raw, &[], "2").await.not_applied(412, "version-mismatch");
     client.send("PUT", raw, &[("If-Match", &version)], "2").await.json(200);
     assert_eq!(tags().await, json!(["t"]));

@@ -67,7 +67,8 @@ async fn head_is_get_without_the_body() {
     let client = cluster.client(0);
     client.put("/v1/kv/default/h", r#"{"value":"text"}"#).await.json(201);
     for path in ["/v1/kv/default/h", "/v1/raw/default/h"] {
-        let (get, head) = (client.get(path).await, client.send("HEAD", path, &[], "").await);
+        let get = client.get(path).await;
+        let head = client.send("HEAD", path, &[], "").await;
         assert_eq!((head.status, head.body.len()), (200, 0));
         assert_eq!(head.header("content-length"), get.body.len().to_string());
         assert_eq!(head.header("content-type"), get.header("content-type"));

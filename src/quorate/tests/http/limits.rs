@@ -105,8 +105,8 @@ async fn full_node_rejects_only_writes_that_need_memory() {
 async fn large_list_evicts_nothing_while_the_node_has_room() {
     const KEYS: usize = 150;
     let cluster = Cluster::single_with(|config| (config.groups, config.memory_max) = (3, 64 << 20)).await;
-    let (mut redis, value) =
-        (crate::support::Redis::connect(cluster.servers[0].resp).await, "v".repeat(100_000));
+    let mut redis = crate::support::Redis::connect(cluster.servers[0].resp).await;
+    let value = "v".repeat(100_000);
     for key in 0..KEYS {
         assert_eq!(redis.call(&format!("SET {key} {value} EX 1000")).await, "+OK");
     }

@@ -59,7 +59,8 @@ async fn namespaces_are_created_updated_and_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn patch_merges_and_put_replaces() {
     let cluster = Cluster::single().await;
-    let (client, path) = (cluster.client(0), "/v1/namespaces/pages");
+    let client = cluster.client(0);
+    let path = "/v1/namespaces/pages";
     let url = "http://origin/{key}";
     let first =
         json!({ "eviction": "allkeys-lru", "keys_max": 5, "loader": { "url": url, "refresh_ms": 9 } });
@@ -119,7 +120,8 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
     client.put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
     fill(client, "default", 1_500, 10_000).await;
     let found = get_namespace(client, "default").await;
-    let (keys, bytes) = (found["keys"].as_u64().unwrap(), found["bytes"].as_u64().unwrap());
+    let keys = found["keys"].as_u64().unwrap();
+    let bytes = found["bytes"].as_u64().unwrap();
     assert!((500..900).contains(&keys) && bytes < 8 << 20, "{found}");
     assert_eq!(client.get("/v1/kv/default/1499").await.status, 200, "what was just written is there");
     for group in 1..=data_groups() {

@@ -20,7 +20,8 @@ async fn writes_are_visible_through_every_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn redirect_points_to_the_leader() {
     let cluster = Cluster::of(3).await;
-    let (path, body) = ("/v1/kv/default/r?timeout=5s", r#"{"value":1}"#);
+    let path = "/v1/kv/default/r?timeout=5s";
+    let body = r#"{"value":1}"#;
     let redirect_header = [("X-Quorate-Route", "redirect")];
     let mut redirects = Vec::new();
     for index in 0..3 {

@@ -16,7 +16,9 @@ async fn fill(client: &Client, names: &[String]) {
 
 /// Scans to the end. Returns all entries and the number of pages.
 async fn scan_all(client: &Client, query: &str) -> (Vec<Value>, usize) {
-    let (mut entries, mut pages, mut cursor) = (Vec::new(), 0, String::new());
+    let mut entries = Vec::new();
+    let mut pages = 0;
+    let mut cursor = String::new();
     loop {
         let mut page = client.get(&format!("{PATH}?{query}{cursor}")).await.json(200);
         entries.append(page["entries"].as_array_mut().unwrap());

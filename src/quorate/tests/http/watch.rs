@@ -29,7 +29,8 @@ async fn listen(client: &Client, query: &str) -> Vec<Event> {
 /// Watches repeatedly, resuming after the last event, until `count` changes have arrived and the stream is
 /// idle.
 async fn events(client: &Client, query: &str, after: &str, count: usize) -> Vec<Event> {
-    let (mut all, mut last) = (Vec::new(), after.to_owned());
+    let mut all = Vec::new();
+    let mut last = after.to_owned();
     let ends = Instant::now() + TIMEOUT;
     loop {
         let some = listen(client, &format!("{query}&after={last}")).await;

@@ -132,7 +132,8 @@ async fn no_data_command_exceeds_the_budget_alone_or_in_a_transaction() {
     let server = Process::run(&["--groups=1"]);
     server.ready().await;
     let mut redis = Redis::connect(server.resp).await;
-    let (mut new_keys, mut failures) = (0, Vec::new());
+    let mut new_keys = 0;
+    let mut failures = Vec::new();
     for call in calls {
         for in_transaction in [false, true] {
             reset(&mut redis).await;

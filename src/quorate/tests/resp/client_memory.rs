@@ -83,7 +83,8 @@ async fn stalled_subscribers_are_disconnected() {
     }
     let mut reading = subscribers.pop().unwrap();
     let text = "0123456789".repeat(VALUE_BYTES / 10);
-    let (publish, message) = (format!("PUBLISH news {text}"), request(&format!("message news {text}")));
+    let publish = format!("PUBLISH news {text}");
+    let message = request(&format!("message news {text}"));
     let mut recipients = String::new();
     for _ in 0..50 {
         recipients = redis.call(&publish).await;
@@ -125,7 +126,8 @@ async fn large_open_transactions_are_evicted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_buffer_counts_towards_the_limit() {
     let cluster = Cluster::single_with(|config| config.client_memory_max = 3 << 20).await;
-    let (resp, http) = (cluster.servers[0].resp, cluster.servers[0].http);
+    let resp = cluster.servers[0].resp;
+    let http = cluster.servers[0].http;
     let mut redis = Redis::connect(resp).await;
     let value = "v".repeat(VALUE_BYTES);
     assert_eq!(redis.call(&format!("SET large {value}")).await, "+OK");

@@ -9,7 +9,8 @@ async fn compression_is_transparent_to_commands() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     client.put("/v1/namespaces/default", r#"{"compress_min_bytes":100}"#).await.json(200);
-    let (mut redis, long) = (Redis::connect(cluster.servers[0].resp).await, "abcdefghij".repeat(1_000));
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let long = "abcdefghij".repeat(1_000);
     for key in ["{t}a", "{t}b", "c"] {
         assert_eq!(redis.call(&format!("SET {key} {long}")).await, "+OK");
     }

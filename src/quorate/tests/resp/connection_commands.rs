@@ -52,7 +52,8 @@ async fn client_reply_off_and_skip_suppress_replies() {
 async fn clients_can_be_listed_and_killed() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
-    let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
+    let mut one = Redis::connect(addr).await;
+    let mut two = Redis::connect(addr).await;
     two.call("CLIENT SETNAME victim").await;
     two.call("CLIENT SETINFO LIB-NAME lib").await;
     let id = two.call("CLIENT ID").await;

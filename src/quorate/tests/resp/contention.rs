@@ -76,10 +76,12 @@ async fn measure(cluster: &Cluster, write: &'static str, command: &str, other: &
     if command.starts_with("XREADGROUP") {
         assert_eq!(redis.call("XGROUP CREATE hot g 0 MKSTREAM").await, "+OK");
     }
-    let (written, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicUsize::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (written, stop) = (written.clone(), stop.clone());
+        let written = written.clone();
+        let stop = stop.clone();
         let mut redis = Redis::connect(address).await;
         writers.spawn(async move {
             let mut number = writer;
@@ -95,7 +97,8 @@ async fn measure(cluster: &Cluster, write: &'static str, command: &str, other: &
         });
     }
     eventually("the writers run", async || (written.load(Relaxed) >= 2 * WRITERS).then_some(())).await;
-    let (mut writes, mut result) = (0_usize, Ok(()));
+    let mut writes = 0_usize;
+    let mut result = Ok(());
     for call in 0..CALLS {
         if command.starts_with("RENAME") {
             // The previous call removed the source.

@@ -107,7 +107,8 @@ async fn a_pipeline_of_transactions_keeps_their_order() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let mut sent = Vec::new();
     for n in 0..60 {
-        let (a, b) = (n % 7, n % 5 + 10);
+        let a = n % 7;
+        let b = n % 5 + 10;
         sent.extend(crate::support::request(&format!("MSET key:{a} {n} key:{b} {n}")));
         sent.extend(crate::support::request(&format!("SET key:{a} last:{n}")));
     }
@@ -125,7 +126,8 @@ async fn a_pipeline_of_transactions_keeps_their_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn named_namespace_is_selected_by_its_number() {
     let cluster = Cluster::single().await;
-    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let client = cluster.client(0);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     expect(&mut redis, &[("SELECT 1024", "-ERR DB index is out of range"), ("SET a 1", "+OK")]).await;
     assert_eq!(client.patch("/v1/namespaces/pages", "{}").await.json(200)["db"], 1024);
     expect(&mut redis, &[("MOVE a 1024", ":1"), ("SELECT 1024", "+OK"), ("CONFIG SET maxmemory 1gb", "+OK")])
@@ -167,7 +169,8 @@ async fn new_database_can_be_selected_through_every_node_immediately() {
 #[tokio::test(flavor = "multi_thread")]
 async fn number_of_a_deleted_namespace_is_refused() {
     let cluster = Cluster::single().await;
-    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let client = cluster.client(0);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let mut queued = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(client.patch("/v1/namespaces/pages", "{}").await.json(200)["db"], 1024);
     expect(&mut redis, &[("SET a 1", "+OK"), ("SELECT 1024", "+OK")]).await;
@@ -194,7 +197,8 @@ async fn number_of_a_deleted_namespace_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn named_database_keeps_its_keys_and_settings() {
     let cluster = Cluster::single().await;
-    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let client = cluster.client(0);
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     expect(&mut redis, &[("SELECT 3", "+OK"), ("SET a 1", "+OK")]).await;
     client.patch("/v1/namespaces/3", r#"{"eviction":"none"}"#).await.json(200);
     expect(&mut redis, &[("CONFIG SET maxmemory-policy allkeys-lru", "+OK")]).await;

@@ -5,7 +5,8 @@ use crate::support::{Cluster, Redis, eventually, request};
 async fn clients() -> (Cluster, Redis, Redis) {
     let cluster = Cluster::of(3).await;
     let [one, other] = [0, 1].map(|node| Redis::connect(cluster.servers[node].resp));
-    let (one, other) = (one.await, other.await);
+    let one = one.await;
+    let other = other.await;
     (cluster, one, other)
 }
 
@@ -281,7 +282,8 @@ async fn full_node_renews_locks_but_grants_no_new_ones() {
 async fn idempotent_command_may_span_groups() {
     let cluster = Cluster::of_with(1, |config| config.groups = 3).await;
     let address = cluster.servers[0].resp;
-    let (mut one, mut other) = (Redis::connect(address).await, Redis::connect(address).await);
+    let mut one = Redis::connect(address).await;
+    let mut other = Redis::connect(address).await;
     for _ in 0..2 {
         assert_eq!(one.call("CACHE.ONCE first MSET a 1 b 1 c 1").await, "+OK");
         one.call("INCR b").await;

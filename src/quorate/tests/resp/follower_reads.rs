@@ -43,7 +43,8 @@ async fn concurrent_gets_at_a_follower_share_frames_and_transfer_no_value() {
         }
         let after = received(&follower.node);
         // For each frame that the follower has received, it has also sent one.
-        let (frames, bytes) = (2 * (after[0] - before[0]), after[1] - before[1]);
+        let frames = 2 * (after[0] - before[0]);
+        let bytes = after[1] - before[1];
         let gets = CONNECTIONS * GETS_PER_CONNECTION;
         if frames <= gets / 2 && bytes < VALUE_BYTES {
             break;

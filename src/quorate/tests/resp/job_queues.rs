@@ -21,7 +21,8 @@ async fn scripts_in_a_pipeline_run_in_order_and_one_that_fails_changes_nothing()
         let sent: Vec<u8> = (0..NUMBERS).flat_map(|number| request(&script(number))).collect();
         redis.send(&sent).await;
         for number in 0..NUMBERS {
-            let (reply, count) = (redis.read_reply().await, number - number / 10 + 1);
+            let reply = redis.read_reply().await;
+            let count = number - number / 10 + 1;
             match number % 10 {
                 9 => assert!(reply.starts_with("-ERR"), "{reply}"),
                 _ => assert_eq!(reply, format!("[:{count}, \"{number}\"]")),

@@ -36,7 +36,8 @@ async fn events_have_the_names_of_the_commands_in_any_group() {
     ];
     for (command, events) in cases {
         assert!(!writer.call(command).await.starts_with('-'), "{command}");
-        let (mut expected, mut received) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut received = Vec::new();
         for (database, name, key) in events {
             expected.push(format!("[\"pmessage\", \"*\", \"__keyevent@{database}__:{name}\", \"{key}\"]"));
             received.push(listener.read_reply().await);

@@ -35,7 +35,8 @@ async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs more than 1,024 open files"]
 async fn ten_thousand_idle_connections_use_little_memory() {
-    let (first, all) = (100, 9_990);
+    let first = 100;
+    let all = 9_990;
     allow_connections(all);
     let server = Process::start();
     let mut redis = Redis::connect(server.resp).await;

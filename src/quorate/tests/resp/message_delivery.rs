@@ -80,7 +80,8 @@ async fn thousands_of_subscribers_miss_no_message() {
         for _ in 0..3_000 {
             subscribers.push(subscribe(&cluster, 0, "c").await);
         }
-        let (mut publisher, mut published) = (cluster.redis(1).await, Vec::new());
+        let mut publisher = cluster.redis(1).await;
+        let mut published = Vec::new();
         for _ in 0..5 {
             publish(&mut publisher, &mut published, "PUBLISH c {}").await;
             let script = "redis.call('INCR',KEYS[1]);redis.call('PUBLISH','c',ARGV[1])";
@@ -101,7 +102,8 @@ async fn keyspace_events_arrive_exactly_once_while_leaders_change() {
     for groups in GROUP_COUNTS {
         // The rebalancer would compete with the test's transfers.
         let cluster = ThreeNodes::start(groups, &["--rebalance=no"]).await;
-        let (mut writer, mut published) = (cluster.redis(0).await, Vec::new());
+        let mut writer = cluster.redis(0).await;
+        let mut published = Vec::new();
         // Each node enables the events before it replies.
         for index in 0..3 {
             assert_eq!(cluster.redis(index).await.call("CONFIG SET notify-keyspace-events E$").await, "+OK");
@@ -110,8 +112,8 @@ async fn keyspace_events_arrive_exactly_once_while_leaders_change() {
         for node in [2, 3, 1, 3, 2, 1] {
             let mut transfers = std::pin::pin!(async {
                 for group in 1..=groups {
-                    let (path, body) =
-                        (format!("/v1/cluster/groups/{group}/leader"), format!(r#"{{"node": {node}}}"#));
+                    let path = format!("/v1/cluster/groups/{group}/leader");
+                    let body = format!(r#"{{"node": {node}}}"#);
                     cluster.http(AuthCluster::root(), "PUT", &path, body).await.json(200);
                 }
             });

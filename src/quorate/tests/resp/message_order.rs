@@ -51,7 +51,8 @@ async fn check_order(writers: &[Writer]) {
         subscribers.push(redis);
     }
     let committed = join_all((0..WRITERS).map(|index| {
-        let (addr, writer) = (cluster.servers[index % 3].resp, writers[index % writers.len()]);
+        let addr = cluster.servers[index % 3].resp;
+        let writer = writers[index % writers.len()];
         async move {
             let mut redis = Redis::connect(addr).await;
             let mut committed = Vec::new();

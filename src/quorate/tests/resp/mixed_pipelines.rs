@@ -50,9 +50,12 @@ async fn assert_few_syncs(cluster: &Cluster, script: &Script) {
 }
 
 async fn assert_pipelines_share_syncs(cluster: Cluster) {
-    let (mut alternating, mut transactions) = (Vec::new(), Vec::new());
+    let mut alternating = Vec::new();
+    let mut transactions = Vec::new();
     for n in 0..500 {
-        let (set, get, value) = (format!("SET k{n} {n}"), format!("GET k{n}"), format!("\"{n}\""));
+        let set = format!("SET k{n} {n}");
+        let get = format!("GET k{n}");
+        let value = format!("\"{n}\"");
         alternating.extend(script(&[(set.as_str(), "+OK"), (get.as_str(), value.as_str())]));
         if n < 250 {
             transactions.extend(script(&[

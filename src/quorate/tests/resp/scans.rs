@@ -29,7 +29,9 @@ async fn pages_have_count_keys_with_any_number_of_groups() {
         for _ in 0..KEYS {
             assert_eq!(clients[0].read_reply().await, "+OK");
         }
-        let (mut cursor, mut sizes, mut seen) = ("0".to_owned(), Vec::new(), BTreeSet::new());
+        let mut cursor = "0".to_owned();
+        let mut sizes = Vec::new();
+        let mut seen = BTreeSet::new();
         loop {
             let client = &mut clients[sizes.len() % 3];
             let (next, keys) = page(&client.call(&format!("SCAN {cursor} COUNT {COUNT}")).await);

@@ -65,7 +65,8 @@ async fn buffered_writes_and_messages_are_limited() {
 async fn transaction_with_scripts_has_one_reply_budget() {
     let (cluster, mut redis) = start().await;
     assert_eq!(redis.call("SETRANGE big 999999 x").await, ":1000000");
-    let (returns, raises) = ("return redis.call('GET', 'big')", "error(redis.call('GET', 'big'), 0)");
+    let returns = "return redis.call('GET', 'big')";
+    let raises = "error(redis.call('GET', 'big'), 0)";
     for command in [&["GET", "big"][..], &["EVAL", returns, "0"], &["EVAL", raises, "0"]] {
         redis.call("MULTI").await;
         redis.call_args(&["EVAL", "redis.call('SET', 'k', 1)", "0"]).await;

@@ -142,7 +142,8 @@ async fn contended_script_counter_loses_no_increment_and_expires() {
     let clients = (0..12).map(|client| {
         let addr = cluster.servers[client % 3].resp;
         tokio::spawn(async move {
-            let (mut redis, mut firsts) = (Redis::connect(addr).await, 0);
+            let mut redis = Redis::connect(addr).await;
+            let mut firsts = 0;
             for _ in 0..60 {
                 let reply = eval(&mut redis, limiter, &["limit"], &[&(client % 5).to_string()]).await;
                 firsts += usize::from(reply == ":1");
@@ -183,7 +184,9 @@ async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
     let script = "if KEYS[2] then redis.call('INCR', KEYS[2]) end return redis.call('INCR', KEYS[1])";
     let (replies_tx, mut replies_rx) = tokio::sync::mpsc::channel(CLIENTS * CALLS);
     for client in 0..CLIENTS {
-        let (addr, other, replies_tx) = (cluster.servers[client % 2].resp, other.clone(), replies_tx.clone());
+        let addr = cluster.servers[client % 2].resp;
+        let other = other.clone();
+        let replies_tx = replies_tx.clone();
         tokio::spawn(async move {
             let mut redis = Redis::connect(addr).await;
             let keys = ["counter", other.as_str()];
@@ -194,7 +197,8 @@ async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
         });
     }
     drop(replies_tx);
-    let (mut leader, mut counts) = (Some(leader), Vec::new());
+    let mut leader = Some(leader);
+    let mut counts = Vec::new();
     while let Some(reply) = replies_rx.recv().await {
         let count = reply.strip_prefix(':').and_then(|count| count.parse::<usize>().ok());
         counts.push(count.unwrap_or_else(|| panic!("a script got {reply}")));
@@ -227,8 +231,8 @@ async fn script_sees_the_current_ttl() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_can_contain_scripts() {
     let cluster = Cluster::of(3).await;
-    let (mut one, mut two) =
-        (Redis::connect(cluster.servers[0].resp).await, Redis::connect(cluster.servers[1].resp).await);
+    let mut one = Redis::connect(cluster.servers[0].resp).await;
+    let mut two = Redis::connect(cluster.servers[1].resp).await;
     let add = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
     for (is_disturbed, expected) in [(false, "[+OK, :3, +PONG, :4, +OK, nil]"), (true, "nil")] {
         one.call("WATCH w").await;
@@ -336,8 +340,10 @@ async fn script_that_writes_nothing_sees_no_part_of_a_transaction() {
     /// Long enough for a request to get as far as it can. The assertion holds for any timing.
     const WHILE: Duration = Duration::from_millis(200);
     let cluster = Cluster::of_with(1, |config| config.groups = 3).await;
-    let (node, address) = (&cluster.servers[0].node, cluster.servers[0].resp);
-    let (mut writer, mut reader) = (Redis::connect(address).await, Redis::connect(address).await);
+    let node = &cluster.servers[0].node;
+    let address = cluster.servers[0].resp;
+    let mut writer = Redis::connect(address).await;
+    let mut reader = Redis::connect(address).await;
     writer.call("MSET a old c old").await;
     // The transaction prepares in ascending order, so it waits with a write intent in the other group.
     let keys = ["a", "c"].map(|name| Key::new(0, name.as_bytes()).unwrap());

@@ -15,7 +15,8 @@ async fn shutdown_closes_connections_and_the_listener() {
     let mut cluster = Cluster::single().await;
     let server = cluster.servers.remove(0);
     let addr = server.resp;
-    let (mut idle, mut busy) = (Redis::connect(addr).await, Redis::connect(addr).await);
+    let mut idle = Redis::connect(addr).await;
+    let mut busy = Redis::connect(addr).await;
     assert_eq!(idle.call("PING").await, "+PONG");
     busy.send(&request("SET a 1")).await;
     assert_eq!(busy.read_reply().await, "+OK");
@@ -50,12 +51,14 @@ async fn starting_node_holds_requests_until_it_can_serve_them() {
     let starting = Starting::new().holding_requests(Duration::from_secs(3600));
     let resp_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let http_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (resp_addr, http_addr) = (resp_listener.local_addr().unwrap(), http_listener.local_addr().unwrap());
+    let resp_addr = resp_listener.local_addr().unwrap();
+    let http_addr = http_listener.local_addr().unwrap();
     let resp = Resp::new(config.clone(), starting.clone());
     tokio::spawn(async move { resp.serve(resp_listener, ListenerKind::Standalone, pending()).await });
     tokio::spawn(quorate_http::serve(http_listener, starting.clone(), pending()));
 
-    let (mut redis, client) = (Redis::connect(resp_addr).await, Client::new(http_addr));
+    let mut redis = Redis::connect(resp_addr).await;
+    let client = Client::new(http_addr);
     redis.send(&request("INCR a")).await;
     let start = async {
         // Health checks do not wait.

@@ -101,7 +101,8 @@ async fn tracking_clients_are_disconnected_when_quorum_is_lost() {
 /// Sends commands as one pipeline. Returns the invalidations that arrive before the last reply.
 async fn invalidations_before_reply(redis: &mut Redis, commands: &[&str]) -> Vec<String> {
     redis.send(&commands.iter().flat_map(|command| request(command)).collect::<Vec<u8>>()).await;
-    let (mut invalidations, mut replies) = (Vec::new(), 0);
+    let mut invalidations = Vec::new();
+    let mut replies = 0;
     while replies < commands.len() {
         let received = receive(redis).await;
         assert!(!received.starts_with('-'), "{commands:?}: {received}");

@@ -36,7 +36,8 @@ async fn exec_returns_replies_in_command_order() {
 async fn change_to_a_watched_key_aborts_the_transaction() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
-    let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
+    let mut one = Redis::connect(addr).await;
+    let mut two = Redis::connect(addr).await;
     // The other client's command, and whether the transaction should commit.
     let cases = [
         ("PING", true),
@@ -66,7 +67,8 @@ async fn change_to_a_watched_key_aborts_the_transaction() {
 async fn watch_covers_absent_keys_and_ends_with_unwatch_or_reset() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
-    let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
+    let mut one = Redis::connect(addr).await;
+    let mut two = Redis::connect(addr).await;
     one.call("WATCH {w}new").await;
     two.call("SET {w}new 1").await;
     one.call("MULTI").await;

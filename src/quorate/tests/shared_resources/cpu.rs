@@ -80,7 +80,8 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
         half_closed.read_to_string(&mut replies).await.unwrap();
         assert_eq!(replies, "+OK\r\n:60000\r\n");
 
-        let (reset, mut killed) = (readers.pop().unwrap(), readers.pop().unwrap());
+        let reset = readers.pop().unwrap();
+        let mut killed = readers.pop().unwrap();
         let kill = format!("CLIENT KILL ADDR {}", killed.local_addr().unwrap());
         assert_eq!(redis.call(&kill).await, ":1");
         killed.read_to_end(&mut Vec::new()).await.unwrap();
@@ -169,7 +170,8 @@ async fn node_serves_others_while_it_builds_the_replies_of_a_transaction() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--threads=1"]).await;
-        let (mut redis, mut slow) = (cluster.redis(0).await, cluster.redis(0).await);
+        let mut redis = cluster.redis(0).await;
+        let mut slow = cluster.redis(0).await;
         redis.call("SETRANGE a 2000 x").await;
         let id = slow.call("CLIENT ID").await;
         // The replies take minutes to build, after the write has committed.
@@ -192,7 +194,8 @@ async fn subscriber_whose_patterns_take_too_long_is_disconnected() {
     let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
-        let (mut greedy, mut modest) = (cluster.redis(1).await, cluster.redis(1).await);
+        let mut greedy = cluster.redis(1).await;
+        let mut modest = cluster.redis(1).await;
         for number in 0..20 {
             greedy.call(&format!("PSUBSCRIBE *{}b{number}*", "a?".repeat(400))).await;
         }

@@ -33,7 +33,9 @@ async fn concurrent_expanding_writes_stay_within_the_documented_memory() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--memory-max=32MiB", "--value-max=8MiB"]).await;
         let clients = (0..CLIENTS).map(async |client| {
-            let (mut redis, key, mut command) = (cluster.redis(0).await, format!("k{client}"), Vec::new());
+            let mut redis = cluster.redis(0).await;
+            let key = format!("k{client}");
+            let mut command = Vec::new();
             match client % 4 {
                 0 => push_command(&["EVAL", &script, "1", &key], &mut command),
                 _ => push_command(&[b"RESTORE", key.as_bytes(), b"0", &payload], &mut command),

@@ -12,7 +12,8 @@ use crate::support::{AuthCluster, GROUP_COUNTS, ThreeNodes, eventually, request}
 /// Returns the first chunk of a value, with a size that understates it.
 fn unfinished_chunk(id: u128) -> Vec<u8> {
     let value = Bytes::from(vec![7; 1 << 20]);
-    let (len, content) = (value.len() as u64, Content::Octets);
+    let len = value.len() as u64;
+    let content = Content::Octets;
     let entry = Entry { value, len, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
     let key = CopiedKey { key: Key::new(1, b"k").unwrap(), entry: Some(entry), is_lock: false };
     let chunk = ImportChunk::split(TxnId(id), key, 256 << 10).next().unwrap();
@@ -109,7 +110,8 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
 async fn retry_is_recognised_by_the_arguments_that_the_client_sent() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
-        let (mut first, mut retry) = (cluster.redis(0).await, cluster.redis(1).await);
+        let mut first = cluster.redis(0).await;
+        let mut retry = cluster.redis(1).await;
         first.call("SADD set a b c d").await;
         let commands = [
             "XADD s * f v",

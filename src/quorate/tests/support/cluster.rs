@@ -46,7 +46,8 @@ pub(crate) struct Cluster {
 
 /// Returns the configuration of a node that has no seeds and waits to be bootstrapped.
 pub(crate) fn fresh_config(id: u64) -> Config {
-    let (resp, resp_cluster) = (Some(loopback()), Some(loopback()));
+    let resp = Some(loopback());
+    let resp_cluster = Some(loopback());
     Config {
         id,
         peer: loopback(),
@@ -93,7 +94,8 @@ impl Server {
             for (port_kind, listener) in
                 [(ListenerKind::Standalone, resp_listener), (ListenerKind::Cluster, cluster_listener)]
             {
-                let (redis, listener) = (redis.clone(), TcpListener::from_std(listener)?);
+                let redis = redis.clone();
+                let listener = TcpListener::from_std(listener)?;
                 let listener = ClientListener::new(listener, certificates.clients());
                 let stopping = stopping.clone();
                 served.spawn(async move { redis.serve(listener, port_kind, stopped(stopping)).await });

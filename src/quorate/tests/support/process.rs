@@ -41,7 +41,8 @@ impl Process {
     /// Starts another node of its cluster, and waits until it is ready.
     pub(crate) async fn join(&self, id: u64, flags: &[&str]) -> Self {
         let nodes = Client::new(self.http).get("/v1/cluster/nodes").await.json(200);
-        let (id, seed) = (format!("--id={id}"), nodes["nodes"][0]["peer"].as_str().unwrap().to_owned());
+        let id = format!("--id={id}");
+        let seed = nodes["nodes"][0]["peer"].as_str().unwrap().to_owned();
         let joined = Self::run(&[&[id.as_str(), "--seeds", &seed], flags].concat());
         joined.ready().await;
         joined

@@ -11,7 +11,8 @@ use crate::support::{Certs, Cluster, request};
 async fn both_protocols_serve_over_tls() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
-    let (server, dialer) = (&cluster.servers[0], certs.dialer());
+    let server = &cluster.servers[0];
+    let dialer = certs.dialer();
     let put = http(&dialer, server.http, "PUT", "/v1/kv/default/a", r#"{"value":"over TLS"}"#).await.unwrap();
     assert!(put.starts_with("HTTP/1.1 201 "), "{put}");
     for resp in [server.resp, server.resp_cluster] {

@@ -55,7 +55,8 @@ async fn assert_join_rejected(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_from_another_ca_is_rejected() {
-    let (certs, other) = (Certs::new(), Certs::new());
+    let certs = Certs::new();
+    let other = Certs::new();
     // The joining node trusts the cluster's CA, so that the rejection comes from the cluster.
     let joins = |config: &mut quorate_common::config::Config| {
         other.configure(config, "node");

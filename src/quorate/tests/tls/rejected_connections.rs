@@ -50,7 +50,8 @@ async fn tls_client_fails_on_a_plaintext_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_verify_the_ca_and_hostname() {
-    let (certs, other) = (Certs::new(), Certs::new());
+    let certs = Certs::new();
+    let other = Certs::new();
     let cluster = single(&certs).await;
     let server = &cluster.servers[0];
     let refused = http(&other.dialer(), server.http, "GET", "/livez", "").await.unwrap_err().to_string();
@@ -74,7 +75,8 @@ async fn clients_refuse_an_expired_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_auth_requires_a_valid_certificate() {
-    let (certs, other) = (Certs::new(), Certs::new());
+    let certs = Certs::new();
+    let other = Certs::new();
     certs.issue("late", Purpose::Client, yesterday());
     let cluster = Cluster::single_with(|config| {
         certs.configure(config, "node");

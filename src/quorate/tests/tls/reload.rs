@@ -29,7 +29,8 @@ async fn ping(stream: &mut super::Stream) {
 async fn new_handshakes_use_the_new_certificate_and_connections_stay() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
-    let (server, dialer) = (&cluster.servers[0], certs.dialer());
+    let server = &cluster.servers[0];
+    let dialer = certs.dialer();
     let mut existing = dial(&dialer, server.resp).await.unwrap();
     ping(&mut existing).await;
     let before = server_certificate(&dialer, server.http).await;
@@ -52,7 +53,8 @@ async fn new_handshakes_use_the_new_certificate_and_connections_stay() {
 async fn invalid_files_are_ignored_and_counted_once() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
-    let (server, dialer) = (&cluster.servers[0], certs.dialer());
+    let server = &cluster.servers[0];
+    let dialer = certs.dialer();
     let before = server_certificate(&dialer, server.http).await;
     let refused = "quorate_tls_reloads_total{certificate=\"client\",outcome=\"refused\"}";
     let corrupt: [&dyn Fn(); 4] = [
@@ -80,7 +82,8 @@ async fn invalid_files_are_ignored_and_counted_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reloaded_ca_applies_to_new_connections() {
-    let (certs, next) = (Certs::new(), Certs::new());
+    let certs = Certs::new();
+    let next = Certs::new();
     let cluster = crate::support::Cluster::single_with(|config| {
         certs.configure(config, "node");
         config.tls_client_auth = true;

@@ -145,7 +145,8 @@ pub(crate) async fn publish(
     let Publication { id, nodes, versions } = publication.unwrap_or_default();
     let mut body = request(DELIVER, id);
     put_value(&mut body, &(nodes, versions, messages));
-    let (mut counts, mut delayed) = (vec![0; messages.len()], Vec::new());
+    let mut counts = vec![0; messages.len()];
+    let mut delayed = Vec::new();
     for (from, response) in send(node, body).await {
         let mut input = Decoder::new(response);
         delayed.extend(input.bool().unwrap_or(true).then_some(from));
@@ -174,7 +175,8 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
     let buffer = &shared.reorder_buffer;
     let deliver = |message: &Message| deliver(shared, message);
     let bytes = input.remaining();
-    let (tag, id) = (input.u8()?, input.u64()?);
+    let tag = input.u8()?;
+    let id = input.u64()?;
     let mut out = Vec::new();
     match tag {
         ANNOUNCE => {

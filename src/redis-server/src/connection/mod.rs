@@ -163,7 +163,8 @@ async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<Option<I
 impl Connection {
     fn new(stream: Stream, session: Session, shared: Arc<RespShared>) -> Self {
         let parser = Parser::new(Limits::for_values(shared.config.value_max));
-        let (input, output) = (BytesMut::new(), BytesMut::new());
+        let input = BytesMut::new();
+        let output = BytesMut::new();
         Self {
             stream,
             parser,
@@ -227,7 +228,9 @@ impl Connection {
 
     /// Parses the next batch of commands into `frames`. After an error, it has those that are still executed.
     fn next_batch(&mut self, frames: &mut Few<Frame>) -> Result<(), ProtocolError> {
-        let (mut count, mut bytes, mut result) = (0, 0, Ok(()));
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut result = Ok(());
         let commands_max = if self.output.len() < RESP_OUTPUT_BYTES_MAX { self.apply_limits() } else { 0 };
         while frames.len() < commands_max && bytes < RESP_BATCH_BYTES_MAX && !self.input.is_empty() {
             match self.parser.next(&mut self.input) {
@@ -428,7 +431,9 @@ impl Connection {
             return unblock_at_shutdown(blocked).map(|()| None);
         }
         let read_ahead_max = self.read_ahead_max();
-        let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
+        let stream = &mut self.stream;
+        let parser = &self.parser;
+        let input = &mut self.input;
         let input_charge = &mut self.input_charge;
         let disconnected = poll_fn(|cx| {
             while input.len() < read_ahead_max {
@@ -549,7 +554,9 @@ impl Connection {
         let idle_deadline = self.idle_deadline();
         let output_len = self.output.len();
         let read_ahead_max = self.read_ahead_max();
-        let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
+        let stream = &mut self.stream;
+        let parser = &self.parser;
+        let input = &mut self.input;
         // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
         let takes_messages = self.session.tracking.is_some()
             || output_len < SUBSCRIBER_OUTPUT_BYTES_MAX && self.streamed.is_none();
@@ -645,7 +652,9 @@ impl Connection {
             Duration::ZERO
         };
         let read_ahead_max = self.read_ahead_max();
-        let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
+        let stream = &mut self.stream;
+        let parser = &self.parser;
+        let input = &mut self.input;
         let ready = poll_fn(|cx| {
             if unsent && stream.poll_writable(cx)?.is_ready() {
                 return Poll::Ready(Ok(Ready::Writable));

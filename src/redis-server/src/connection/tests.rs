@@ -41,7 +41,8 @@ async fn client_that_reads_no_replies_is_disconnected() {
     // Otherwise the kernel would buffer many megabytes of replies.
     socket.set_recv_buffer_size(RESP_READ_BYTES as u32).unwrap();
     let mut client = socket.connect(addr).await.unwrap();
-    let (started_at, mut commands) = (Instant::now(), "x\r\n".repeat(200_000));
+    let started_at = Instant::now();
+    let mut commands = "x\r\n".repeat(200_000);
     while client.write_all(commands.as_bytes()).await.is_ok() {
         // The clock is paused, so this returns immediately.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;

@@ -253,7 +253,8 @@ impl Executor<'_> {
     /// Commands that failed only because of the others are left for the next run.
     async fn finish(&mut self, run: &mut CommandRun, out: &mut BytesMut) -> usize {
         let has_writes = !run.writes.is_empty();
-        let (mut found, mut written) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut written = Vec::new();
         let first = run.first_command_reads();
         let is_snapshot = first > 1 && first == run.reads.len();
         if has_writes {
@@ -272,12 +273,14 @@ impl Executor<'_> {
             found = self.node.read_pipeline(&run.reads, first, self.deadline).await.results;
         }
         self.complete_reads(&run.reads, &mut found);
-        let (mut next_read, mut written) = (0, written.into_iter());
+        let mut next_read = 0;
+        let mut written = written.into_iter();
         // Covers the reads whose size cannot be estimated.
         let watches_reads = has_writes || self.session.has_large_reads;
         let mut largest_read = 0;
         let commands = run.steps.len();
-        let (mut time_slice, mut unchecked_bytes) = (YieldBudget::default(), 0);
+        let mut time_slice = YieldBudget::default();
+        let mut unchecked_bytes = 0;
         let elapsed = self.elapsed();
         for (completed, (row, step)) in run.steps.drain(..).enumerate() {
             let is_read = matches!(step, Step::Read(..));
@@ -322,7 +325,8 @@ impl Executor<'_> {
                     read_reply(&self.context, results, shape)
                 }
                 Step::Exec(_, exec) => {
-                    let (result, started_ns) = (next_result(&mut written), self.started_ns);
+                    let result = next_result(&mut written);
+                    let started_ns = self.started_ns;
                     Box::pin(exec.reply(&mut self.call(&[]), result, started_ns)).await
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),

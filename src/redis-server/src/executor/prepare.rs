@@ -141,7 +141,8 @@ impl Executor<'_> {
 
     #[inline(always)]
     fn guard(&self) -> acl::Guard<'_> {
-        let (client, is_in_transaction) = (Some(&*self.session.client), self.session.queue.is_some());
+        let client = Some(&*self.session.client);
+        let is_in_transaction = self.session.queue.is_some();
         acl::Guard {
             authenticator: self.node.authenticator(),
             caller: &self.caller,
@@ -182,9 +183,11 @@ impl Executor<'_> {
 
     /// Queues a command for `EXEC`, unless it is not allowed. As in Redis, other errors are reported by `EXEC`.
     fn queue(&mut self, entry: &CommandEntry, frame: &Frame) -> Result<(), Value> {
-        let (context, arguments) = (self.queue_context(), &frame[1..]);
+        let context = self.queue_context();
+        let arguments = &frame[1..];
         let Some(queue) = &mut self.session.queue else { return Ok(()) };
-        let (authenticator, client) = (self.node.authenticator(), Some(&*self.session.client));
+        let authenticator = self.node.authenticator();
+        let client = Some(&*self.session.client);
         let guard = acl::Guard { authenticator, caller: &self.caller, client, is_in_transaction: true };
         // It would read invalidated values, and its writes would be invalidated.
         if queue.has_invalidation
@@ -231,7 +234,9 @@ impl Executor<'_> {
         command: &'static DataCommand,
         arguments: &[Bytes],
     ) -> Result<Next, Value> {
-        let (node, spec, row) = (self.node, &command.spec, Some(row));
+        let node = self.node;
+        let spec = &command.spec;
+        let row = Some(row);
         if is_slow_to_plan(spec, arguments) {
             return Ok(Next::Alone(Alone::Overlay(command)));
         }

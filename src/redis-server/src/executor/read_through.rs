@@ -24,7 +24,8 @@ impl Executor<'_> {
         if others > 0 {
             return Ok(others);
         }
-        let (mut keys, mut ends) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut ends = Vec::new();
         for frame in frames.iter().take_while(|frame| reads_through(frame)) {
             // A command that will be refused must not cause requests to the origin.
             if self.caller.as_ref().is_ok_and(|caller| acl::dry_run(caller, &self.context, frame).is_ok()) {

@@ -26,7 +26,8 @@ impl Executor<'_> {
         mut results: Vec<Result<ReadOk>>,
         builder: ReadReplyBuilder,
     ) -> Value {
-        let (context, cost) = (self.context, BuildCost::of_results(&results));
+        let context = self.context;
+        let cost = BuildCost::of_results(&results);
         cost.build(self.shared, self.session, move || read_reply(&context, &mut results, builder)).await
     }
 

@@ -40,7 +40,8 @@ async fn allocations(shared: &RespShared, command: &'static str) -> usize {
     let connections = (0..CONNECTIONS).map(|_| {
         let client = shared.clients(ListenerKind::Standalone).register(addr, addr);
         let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
-        let (frames, mut out) = (&frames, BytesMut::with_capacity(4096));
+        let frames = &frames;
+        let mut out = BytesMut::with_capacity(4096);
         trace::scope(Protocol::Resp, async move {
             for _ in 0..REQUESTS {
                 assert_eq!(execute_run(shared, &mut session, frames, 0, &mut out).await, 1);
@@ -49,7 +50,8 @@ async fn allocations(shared: &RespShared, command: &'static str) -> usize {
             }
         })
     });
-    let (mut connections, mut count) = (Box::pin(join_all(connections)), 0);
+    let mut connections = Box::pin(join_all(connections));
+    let mut count = 0;
     poll_fn(|cx| {
         let mut is_done = false;
         count +=

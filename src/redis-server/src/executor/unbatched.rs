@@ -80,8 +80,11 @@ impl Executor<'_> {
         plan: Plan,
         frame: &Frame,
     ) -> Option<Value> {
-        let (node, context, attempted_at) = (self.node, self.context, Instant::now());
-        let (previous, mut frame) = (self.session.blocked.take(), Cow::Borrowed(frame));
+        let node = self.node;
+        let context = self.context;
+        let attempted_at = Instant::now();
+        let previous = self.session.blocked.take();
+        let mut frame = Cow::Borrowed(frame);
         let reply = match plan {
             Plan::Read { .. } if route == Route::Blocking => {
                 frame = Cow::Owned(match &previous {

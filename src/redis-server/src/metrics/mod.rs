@@ -71,7 +71,8 @@ pub(crate) struct RespMetrics {
 impl RespMetrics {
     /// Records an executed command with its reply and latency. `row` is its index in the command table.
     pub(crate) fn record_call(&self, row: Option<usize>, reply: &Value, elapsed: Duration) {
-        let (row, elapsed_us) = (self.row(row), micros(elapsed));
+        let row = self.row(row);
+        let elapsed_us = micros(elapsed);
         let bucket = (u64::BITS - elapsed_us.saturating_sub(1).leading_zeros()) as usize;
         row.latencies[bucket.min(LATENCY_BUCKETS - 1)].fetch_add(1, Relaxed);
         row.total_us.fetch_add(elapsed_us, Relaxed);
@@ -128,7 +129,8 @@ impl RespMetrics {
     /// Rate-limits the foreign protocol warning, so that clients cannot flood the log. Returns whether it may
     /// be logged now.
     pub(crate) fn may_warn_of_foreign(&self) -> bool {
-        let (now_ms, last_ms) = (boot_ms(), self.warned_ms.load(Relaxed));
+        let now_ms = boot_ms();
+        let last_ms = self.warned_ms.load(Relaxed);
         let due = last_ms == 0 || now_ms.saturating_sub(last_ms) >= RESP_WARNING_INTERVAL.as_millis() as u64;
         due && self.warned_ms.compare_exchange(last_ms, now_ms, Relaxed, Relaxed).is_ok()
     }

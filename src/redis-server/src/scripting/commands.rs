@@ -81,8 +81,8 @@ async fn eval_with(
     mut libraries: LibraryView,
     requests: &[(EvalVariant, &[Bytes])],
 ) -> Vec<Value> {
-    let (mut rejections, mut scripts) =
-        (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let mut rejections = Vec::with_capacity(requests.len());
+    let mut scripts = Vec::with_capacity(requests.len());
     for &(variant, arguments) in requests {
         match script_call(call, &mut libraries, call.context.namespace, variant, arguments).await {
             Ok(script) => {
@@ -265,7 +265,8 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
 
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
-    let (checked, deadline) = (script.clone(), Instant::now() + call.node.request_timeout());
+    let checked = script.clone();
+    let deadline = Instant::now() + call.node.request_timeout();
     call.shared
         .scripts
         .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))

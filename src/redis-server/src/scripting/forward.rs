@@ -93,7 +93,8 @@ pub(super) async fn run(
     context: &Context,
     protocol: RespVersion,
 ) -> Option<Vec<Value>> {
-    let (steps, deadline) = (&job.steps, job.deadline);
+    let steps = &job.steps;
+    let deadline = job.deadline;
     let first = steps.first()?.keys.first()?;
     let group = node.group_of(first).ok().filter(|&group| !node.storage().leads(group))?;
     let (leader, _) = node.leader_of(first).filter(|(leader, _)| *leader != node.id())?;

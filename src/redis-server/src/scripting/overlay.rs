@@ -129,7 +129,8 @@ impl Overlay {
         consistency: Consistency,
         keys_max: usize,
     ) -> Box<Self> {
-        let (scratch, deadline) = (optimistic.begin_attempt(clock::wall_ms()), optimistic.deadline.at());
+        let scratch = optimistic.begin_attempt(clock::wall_ms());
+        let deadline = optimistic.deadline.at();
         Box::new(Self {
             node,
             scratch,
@@ -493,7 +494,8 @@ impl Overlay {
     }
 
     fn guard(&self) -> acl::Guard<'_> {
-        let (authenticator, caller) = (self.node.authenticator(), &self.actor.caller);
+        let authenticator = self.node.authenticator();
+        let caller = &self.actor.caller;
         acl::Guard { authenticator, caller, client: None, is_in_transaction: false }
     }
 
@@ -561,7 +563,8 @@ impl Overlay {
 
     fn read_parts(&mut self, reads: &[(Key, ValuePart)]) -> Result<Few<ReadResult>, Value> {
         self.ensure_loaded(reads.iter().map(|(key, _)| key))?;
-        let (time_ms, mut budget) = (self.scratch.time_ms(), ReplyBudget::default());
+        let time_ms = self.scratch.time_ms();
+        let mut budget = ReplyBudget::default();
         let bytes_max = self.node.storage().replicas.deps().plan.client_bytes_max as usize;
         let mut found = Few::new();
         for (key, part) in reads {
@@ -668,7 +671,8 @@ impl Overlay {
         delegation: Option<Delegation>,
         commit_by: Instant,
     ) -> Result<bool> {
-        let (latches, mut commands) = (optimistic.latches.take(), optimistic.changes_of(&self.scratch));
+        let latches = optimistic.latches.take();
+        let mut commands = optimistic.changes_of(&self.scratch);
         optimistic.stage(&mut commands).await?;
         let deadline = optimistic.deadline.at();
         // The fence of a forwarded script expires, so its commit must not be arbitrarily late.

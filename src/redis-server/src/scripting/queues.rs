@@ -78,7 +78,8 @@ impl<T> Queues<T> {
             return Vec::new();
         }
         let len = waiting.iter().take(SCRIPT_BATCH_MAX).take_while(|next| !next.runs_alone).count().max(1);
-        let (mut batch, mut shared_keys) = (Vec::with_capacity(len), Vec::new());
+        let mut batch = Vec::with_capacity(len);
+        let mut shared_keys = Vec::new();
         for next in waiting.drain(..len) {
             shared_keys.extend(self.register(first_key, next.shared_keys));
             batch.push(next.job);

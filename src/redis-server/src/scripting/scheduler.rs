@@ -194,7 +194,8 @@ impl ScriptScheduler {
         let queued = QueuedJob { job, reply_tx };
         match first {
             None => {
-                let (scheduler, node) = (self.clone(), node.clone());
+                let scheduler = self.clone();
+                let node = node.clone();
                 task::spawn_with(|| async move {
                     let mut contention = Contention::None;
                     scheduler.execute_batch(&node, vec![queued], &mut contention).await;
@@ -251,7 +252,8 @@ impl ScriptScheduler {
         let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
         match pushed {
             Pushed::Started(first) => {
-                let (scheduler, node) = (self.clone(), node.clone());
+                let scheduler = self.clone();
+                let node = node.clone();
                 task::spawn_with(|| scheduler.serve(node, key, first));
             }
             Pushed::Queued => {}

@@ -50,7 +50,8 @@ const LOG_ENTRIES_DEFAULT: i64 = 10;
 
 pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
     let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
-    let (caller, users) = (caller(call)?, call.node.users());
+    let caller = caller(call)?;
+    let users = call.node.users();
     let file = || call.shared.config.acl_file.as_deref().ok_or_else(|| Value::err(NO_FILE));
     // A weak password can be found from its hash, which would give the caller the rights of its user.
     let shows_passwords = |user: &User| caller.lacks_of(user).is_none();

@@ -83,8 +83,9 @@ pub(super) fn auth(call: &mut Call<'_>) -> Value {
 
 /// Authenticates the connection. After a failure it keeps its user.
 fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<(), Value> {
-    let (authenticator, client, wall_ms) =
-        (call.node.authenticator(), &call.session.client, call.context.wall_ms);
+    let authenticator = call.node.authenticator();
+    let client = &call.session.client;
+    let wall_ms = call.context.wall_ms;
     let result = authenticator.authenticate(user, password, client.addr.ip(), acl::now(wall_ms));
     authenticator.count(GuardedProtocol::Resp, result.as_ref().err());
     if let Err(Denied::Invalid | Denied::Expired | Denied::Limited { .. }) = result {

@@ -70,7 +70,8 @@ fn histograms(call: &Call<'_>, names: &[Bytes]) -> Value {
 
 /// Returns the upper bound of each bucket that is not empty, with the number of calls up to that bound.
 fn histogram(stats: &CommandStats) -> Value {
-    let (mut buckets, mut calls) = (Vec::new(), 0);
+    let mut buckets = Vec::new();
+    let mut calls = 0;
     for (power, count) in stats.latencies.iter().enumerate().filter(|(_, count)| **count > 0) {
         calls += count;
         buckets.push((Value::Int(1 << power), Value::count(calls)));
@@ -84,7 +85,8 @@ fn histogram(stats: &CommandStats) -> Value {
 /// Draws a column for each spike, the oldest on the left. Returns `None` if there is none.
 fn graph(SpikeHistory { spikes, max_ms }: &SpikeHistory) -> Option<String> {
     let latencies = || spikes.iter().map(|spike| spike.latency_ms);
-    let (low, high) = (latencies().min()?, latencies().max()?);
+    let low = latencies().min()?;
+    let high = latencies().max()?;
     let mut text = format!("{EVENT} - high {high} ms, low {low} ms (all time high {max_ms} ms)\n");
     for line in (0..LATENCY_GRAPH_LINES).rev() {
         text.extend(latencies().map(|ms| if ms * LATENCY_GRAPH_LINES > line * high { '#' } else { ' ' }));

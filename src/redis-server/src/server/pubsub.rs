@@ -69,7 +69,8 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Value {
 }
 
 pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
-    let (broker, client) = (&call.shared.broker, &call.session.client);
+    let broker = &call.shared.broker;
+    let client = &call.session.client;
     let listener_kind = call.session.listener_kind;
     let subscriptions =
         call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client, listener_kind));
@@ -152,7 +153,8 @@ pub(crate) fn handle_broadcast(shared: &Arc<RespShared>, message: Bytes) -> Resu
     let mut out = Vec::new();
     match input.u8()? {
         tag @ (PUBLISH | SPUBLISH) => {
-            let (channel, text) = (input.bytes()?, input.bytes()?);
+            let channel = input.bytes()?;
+            let text = input.bytes()?;
             put_varint(&mut out, shared.broker.publish(tag == SPUBLISH, &channel, &text) as u64);
         }
         KEY_EVENTS => {

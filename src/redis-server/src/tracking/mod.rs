@@ -464,7 +464,8 @@ mod tests {
 
         /// Applies changes and returns the keys of each resulting invalidation. `*` means all keys.
         fn invalidations(&mut self, changes: &[(ChangeRecord, LogPosition)]) -> Vec<String> {
-            let (mut state, mut invalidated) = (self.0.state.lock(), InvalidatedKeys::new());
+            let mut state = self.0.state.lock();
+            let mut invalidated = InvalidatedKeys::new();
             changes
                 .iter()
                 .for_each(|(change, position)| state.apply_change(change, *position, &mut invalidated));
@@ -504,7 +505,8 @@ mod tests {
 
     #[test]
     fn commit_invalidates_a_read_after_its_prepare_but_not_its_own_reply() {
-        let (mut map, id) = (TtlMap::owning_all(), TxnId(1));
+        let mut map = TtlMap::owning_all();
+        let id = TxnId(1);
         map.change_feed().enable(true);
         let mut apply_and_read = |command| {
             let mut batch = BatchBuilder::new();
@@ -520,7 +522,9 @@ mod tests {
                 staleness_ms: None,
             })
         };
-        let (key, value, content) = (Key::new(0, b"a").unwrap(), "new".into(), Content::Octets);
+        let key = Key::new(0, b"a").unwrap();
+        let value = "new".into();
+        let content = Content::Octets;
         let set =
             Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None });
         let between = apply_and_read(Command::Prepare(Prepare::lock(id, Txn::new(Vec::new(), vec![set]))));

@@ -24,7 +24,8 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 #[tokio::main]
 async fn main() -> Outcome<()> {
     let mut arguments = std::env::args().skip(1);
-    let (mode, port) = (arguments.next().unwrap_or_default(), arguments.next().unwrap_or_default());
+    let mode = arguments.next().unwrap_or_default();
+    let port = arguments.next().unwrap_or_default();
     let address = format!("redis://127.0.0.1:{port}");
     if mode == "cluster" {
         let client = ClusterClientBuilder::new([address])

@@ -33,7 +33,8 @@ impl Script for Lease {
             };
             return Step::One(key, input);
         };
-        let (key, expect) = (key.clone(), Expect::Version(*token));
+        let key = key.clone();
+        let expect = Expect::Version(*token);
         let input = match sampler.below(100) {
             0..50 => written(expect, ttl_ms, sampler),
             50..60 => {

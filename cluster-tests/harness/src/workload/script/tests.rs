@@ -59,7 +59,8 @@ fn waiting() -> ttl::Ttl {
 
 #[test]
 fn ttl_script_reads_a_key_around_its_deadline() {
-    let (mut ttl, mut sampler) = (waiting(), sampler());
+    let mut ttl = waiting();
+    let mut sampler = sampler();
     sampler.now_ns = 1480 * MS;
     assert_eq!(
         ttl.next(&mut sampler),
@@ -73,7 +74,8 @@ fn ttl_script_reads_a_key_around_its_deadline() {
 
 #[test]
 fn ttl_script_rereads_an_expired_key_briefly() {
-    let (mut ttl, mut sampler) = (waiting(), sampler());
+    let mut ttl = waiting();
+    let mut sampler = sampler();
     ttl.learn(&completed(EXPIRING_KEY, Input::Get(Consistency::Lease), Output::Read(None)));
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1514));
     assert!(picks_other_key(&mut ttl, &mut sampler, 1516));
@@ -81,7 +83,8 @@ fn ttl_script_rereads_an_expired_key_briefly() {
 
 #[test]
 fn ttl_script_stops_writing_at_its_deadline_limit() {
-    let (mut ttl, mut sampler) = (ttl::Ttl::default(), sampler());
+    let mut ttl = ttl::Ttl::default();
+    let mut sampler = sampler();
     for number in 0..10 {
         let input = Input::Set { value: "v".into(), ttl_ms: Some(4000) };
         let set = completed(&format!("ttl-0.0.{number}"), input, written(number));
@@ -133,7 +136,8 @@ fn lock_is_renewed_and_lost(seed: u64) -> bool {
 
 #[test]
 fn batch_has_distinct_keys_and_one_consistency_level() {
-    let (mut batch, mut sampler) = (batch::Batch::default(), sampler());
+    let mut batch = batch::Batch::default();
+    let mut sampler = sampler();
     for _ in 0..500 {
         let Step::Batch(operations) = batch.next(&mut sampler) else { panic!("not a batch") };
         let keys: HashSet<&String> = operations.iter().map(|(key, _)| key).collect();
@@ -151,7 +155,8 @@ fn batch_has_distinct_keys_and_one_consistency_level() {
 
 #[test]
 fn bursts_follow_the_shared_clock() {
-    let (mut bursts, mut sampler) = (bursts::Bursts, sampler());
+    let mut bursts = bursts::Bursts;
+    let mut sampler = sampler();
     let mut waits = |ms: u64| {
         sampler.now_ns = ms * MS;
         matches!(bursts.next(&mut sampler), Step::Wait(_))
@@ -161,7 +166,8 @@ fn bursts_follow_the_shared_clock() {
 
 #[test]
 fn long_lists_are_only_read() {
-    let (mut append, mut sampler) = (append::Append::default(), sampler());
+    let mut append = append::Append::default();
+    let mut sampler = sampler();
     let key = until(&mut append, &mut sampler, |key, input| {
         matches!(input, Input::Append { .. }).then(|| key.to_owned())
     });

@@ -117,7 +117,8 @@ impl Store {
 
     /// A key's unexpired value, subject to the store's expiry faults.
     fn live(&self, key: &str) -> Option<Live> {
-        let (now, live) = (self.now_ms, self.entries.get(key)?.now.clone()?);
+        let now = self.now_ms;
+        let live = self.entries.get(key)?.now.clone()?;
         let deadline = match (live.deadline, self.fault) {
             (Some(deadline), Fault::ExpireEarly) => Some(deadline - (deadline - live.written) / 2),
             (Some(deadline), Fault::ExpireLate) => Some(deadline + EXPIRES_LATE_MS),
@@ -182,7 +183,8 @@ impl Store {
 
     fn change(&mut self, op: String, key: String, live: Option<Live>, item: &Value) -> Value {
         self.version += 1;
-        let (version, now) = (self.version, self.now_ms);
+        let version = self.version;
+        let now = self.now_ms;
         let old_deadline = live.as_ref().and_then(|live| live.deadline);
         let given = item["ttl_ms"].as_u64().map(|ttl| now + ttl);
         let deadline = match &*op {

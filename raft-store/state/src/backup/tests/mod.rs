@@ -13,7 +13,8 @@ use crate::map::{CopiedKey, Lookup, Position, TtlMap};
 
 /// Returns all records of a map, as an incremental backup on top of the versions up to `known`.
 fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {
-    let (mut all, mut from) = (Vec::new(), Some(Position::default()));
+    let mut all = Vec::new();
+    let mut from = Some(Position::default());
     // With small chunks, many of the values count as large.
     let mut writer = PageWriter::new(24);
     let mut reader = PageReader::default();
@@ -65,7 +66,8 @@ fn written() -> Vec<u8> {
 
 /// Reads a whole backup in pieces of this size. Returns the number of its frames.
 fn read(backup: &[u8], piece: usize) -> Result<usize, BackupError> {
-    let (mut reader, mut count) = (BackupReader::default(), 0);
+    let mut reader = BackupReader::default();
+    let mut count = 0;
     for piece in backup.chunks(piece) {
         reader.push(piece);
         while reader.next_frame()?.is_some() {
@@ -141,7 +143,8 @@ proptest! {
         before in prop::collection::vec(commands(), 1..6),
         after in prop::collection::vec(commands(), 0..4),
     ) {
-        let (mut map, mut time_ms) = (TtlMap::owning_all(), 0);
+        let mut map = TtlMap::owning_all();
+        let mut time_ms = 0;
         let mut apply = |map: &mut TtlMap, entries: &[Vec<Command>]| {
             for commands in entries {
                 time_ms += 20;
@@ -150,10 +153,12 @@ proptest! {
         };
         apply(&mut map, &before);
         apply(&mut map, &[resolve_all()]);
-        let (full, known) = (keys_of(all(&map, |_| 0)), map.version());
+        let full = keys_of(all(&map, |_| 0));
+        let known = map.version();
         apply(&mut map, &after);
         apply(&mut map, &[resolve_all()]);
-        let (mut unchanged, mut keys) = (Unchanged::default(), Vec::new());
+        let mut unchanged = Unchanged::default();
+        let mut keys = Vec::new();
         for record in all(&map, |_| known) {
             match record {
                 BackupRecord::Key(key) => keys.push(key.copied),

@@ -140,7 +140,8 @@ fn entry_of(map: &TtlMap, key: &Key) -> Option<Entry> {
 }
 
 fn set(name: &str, content: Content) -> Command {
-    let (expiry, condition) = (Expiry::Never, Condition::None);
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     Command::Set(Set { key: key(name), value: Bytes::new(), content, expiry, condition })
 }
 
@@ -190,7 +191,8 @@ fn assert_survives(map: &TtlMap) {
         assert_eq!(entry.validate(), Ok(()), "{key:?}");
         assert_eq!(entry_of(&copy, &key).map(|entry| entry.content).as_ref(), Some(&entry.content));
         if let Content::Collection(collection) = entry.content {
-            let (len, dump) = (collection.len(), RdbValue::Collection(collection).dump());
+            let len = collection.len();
+            let dump = RdbValue::Collection(collection).dump();
             let loaded = RdbValue::load(&dump.into());
             assert!(matches!(&loaded, Ok(RdbValue::Collection(same)) if same.len() == len), "{loaded:?}");
         }
@@ -251,7 +253,9 @@ fn prepared_transactions_are_limited_in_bytes() {
     let mut map = TtlMap::owning_all();
     let value = Bytes::from(vec![0; TXN_PREPARED_BYTES_MAX / 4]);
     let mut prepare = |id: u128| {
-        let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+        let content = Content::Octets;
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         let write = Set { key: key(&id.to_string()), value: value.clone(), content, expiry, condition };
         let txn = Txn::new(Vec::new(), vec![Command::Set(write)]);
         apply(&mut map, Command::Prepare(Prepare::lock(TxnId(id), txn)))

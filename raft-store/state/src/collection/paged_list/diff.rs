@@ -27,7 +27,8 @@ impl PagedList {
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<ListChange> {
         let mut changes = Vec::new();
         // The ends of the last block that both lists share.
-        let (mut old_end, mut new_end) = (0, 0);
+        let mut old_end = 0;
+        let mut new_end = 0;
         let mut replace = |removed: Range<usize>, added: Range<usize>| {
             if !removed.is_empty() || !added.is_empty() {
                 changes.push(ListChange {

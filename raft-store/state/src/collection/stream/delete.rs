@@ -47,7 +47,8 @@ impl Policy {
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS numids id …`, in any order. The IDs are not parsed yet.
 fn parse_options(mut rest: &[Bytes]) -> Result<(Policy, &[Bytes]), Rejection> {
-    let (mut policy, mut ids) = (None, None);
+    let mut policy = None;
+    let mut ids = None;
     while let [option, after @ ..] = rest {
         rest = match (Policy::from_keyword(option), after) {
             (Some(named), _) if policy.is_none() => {
@@ -103,7 +104,8 @@ fn delete(
         unreferenced.insert(group, selected.iter().map(|id| (*id, None)).collect());
     }
 
-    let (mut replies, mut deleted) = (Vec::with_capacity(ids.len()), Vec::new());
+    let mut replies = Vec::with_capacity(ids.len());
+    let mut deleted = Vec::new();
     for id in ids {
         // A repeated ID has already been acknowledged or deleted.
         let is_first = selected.remove(&id);

@@ -261,7 +261,9 @@ fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> Command
 fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (last, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, odd) = options.as_chunks::<2>();
-    let (last, mut added, mut deleted) = (id(last)?, None, StreamId::ZERO);
+    let last = id(last)?;
+    let mut added = None;
+    let mut deleted = StreamId::ZERO;
     for [option, value] in pairs {
         match option {
             option if is_keyword(option, "entriesadded") => {

@@ -238,8 +238,10 @@ impl GroupTables {
     /// Adds, replaces and removes pending entries. The caller creates their consumers. Returns how many of the IDs were
     /// pending before.
     pub(crate) fn change_pending(&mut self, group: GroupId, changes: &PendingChanges<'_>) -> usize {
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
-        let (mut old_owners, mut new_owners) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
+        let mut old_owners = Vec::new();
+        let mut new_owners = Vec::new();
         for (id, new) in changes {
             let found = self.find(Table::Pending, (group, NO_CONSUMER, *id));
             let (Ok((index, _)) | Err(index)) = found;
@@ -285,7 +287,8 @@ impl GroupTables {
         if row.len() < table.head_bytes() || !is_in_order {
             return Err("stream: a consumer group, consumer or pending entry is malformed or out of order");
         }
-        let (group, name) = (GroupId::of_row(row), table.name(row));
+        let group = GroupId::of_row(row);
+        let name = table.name(row);
         let (is_met, violation) = match table {
             Table::Groups => (group == GroupId::of(name), "stream: a consumer group has the wrong ID"),
             Table::Consumers => (
@@ -431,7 +434,8 @@ mod tests {
             let mut tables = GroupTables::default();
             let mut model = BTreeMap::<(usize, StreamId), PendingEntry>::new();
             for (number, consumer, action, ids) in steps {
-                let (name, consumer) = (NAMES[number], NAMES[consumer]);
+                let name = NAMES[number];
+                let consumer = NAMES[consumer];
                 tables.create(name, StreamId::ZERO);
                 let group = GroupId::of(name);
                 let before = model.len();

@@ -171,7 +171,9 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         return redeliver(stream, name, consumer, (start, count), now_ms, budget);
     }
     let first = group.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
-    let (mut delivered, mut entries, mut last) = (PendingChanges::new(), Vec::new(), None);
+    let mut delivered = PendingChanges::new();
+    let mut entries = Vec::new();
+    let mut last = None;
     for entry in stream.iter_from(first).take(count) {
         let id = entry.0;
         last = Some(id);
@@ -210,7 +212,8 @@ fn redeliver(
     budget: &mut ReplyBudget,
 ) -> CommandResult {
     let group = stream.group(name)?;
-    let (mut replies, mut delivered) = (Vec::new(), PendingChanges::new());
+    let mut replies = Vec::new();
+    let mut delivered = PendingChanges::new();
     for entry in group.pending_of(consumer, start).take(count) {
         let Some(found) = stream.get(entry.id) else {
             budget.charge(ID_REPLY_BYTES)?;
@@ -338,7 +341,8 @@ impl Claims<'_> {
             self.changes.insert(id, None);
             return Ok(None);
         }
-        let (options, consumer) = (&self.options, self.consumer);
+        let options = &self.options;
+        let consumer = self.consumer;
         // An ID may be named twice.
         let pending = match self.changes.get(&id) {
             Some(changed) => *changed,
@@ -376,8 +380,11 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax_error()) };
     let idle = integer_or(idle, "Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (idle_ms, start) = (u64::try_from(idle).unwrap_or(0), parse_id_range(start, b"+")?.0);
-    let (mut count, mut options, mut rest) = (100, ClaimOptions::default(), rest);
+    let idle_ms = u64::try_from(idle).unwrap_or(0);
+    let start = parse_id_range(start, b"+")?.0;
+    let mut count = 100;
+    let mut options = ClaimOptions::default();
+    let mut rest = rest;
     while let [option, after @ ..] = rest {
         rest = match after {
             _ if is_keyword(option, "justid") => {
@@ -395,7 +402,9 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     }
     let group = stream.group(name)?;
     let mut claims = Claims { consumer, now_ms, idle_ms, options, changes: PendingChanges::new() };
-    let (mut next, mut claimed, mut deleted) = (StreamId::ZERO, Vec::new(), Vec::new());
+    let mut next = StreamId::ZERO;
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
     budget.record_work(0);
     for (scanned, entry) in group.pending_from(start).enumerate() {
         budget.record_work(PENDING_REPLY_BYTES);
@@ -430,7 +439,8 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         rest => (0, rest),
     };
     let [start, end, count, rest @ ..] = rest else { return Err(syntax_error()) };
-    let (count, consumer) = (usize::try_from(integer(count)?).unwrap_or(0), rest.first());
+    let count = usize::try_from(integer(count)?).unwrap_or(0);
+    let consumer = rest.first();
     let (start, end) = parse_id_range(start, end)?;
     let group = stream.group(name)?;
     let idle = |entry: &PendingEntry<'_>| now_ms.saturating_sub(entry.delivered_ms);

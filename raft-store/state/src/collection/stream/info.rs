@@ -146,8 +146,8 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
         let mut pending = Vec::new();
         for entry in group.pending_from(StreamId::ZERO).take(count) {
             budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
-            let (id, consumer) =
-                (id_reply(entry.id), CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer)));
+            let id = id_reply(entry.id);
+            let consumer = CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer));
             let row = [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)];
             pending.push(CollectionReply::list(row));
         }

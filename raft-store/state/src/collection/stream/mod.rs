@@ -223,7 +223,8 @@ mod tests {
 
     #[test]
     fn stream_encoding_round_trips() {
-        let (mut stream, id) = (EntryStream::default(), |seq| StreamId { ms: 7, seq });
+        let mut stream = EntryStream::default();
+        let id = |seq| StreamId { ms: 7, seq };
         (1..50).for_each(|seq| stream.add(id(seq), &["field".into(), "value".into()]));
         stream.trim(3);
         assert_eq!((stream.delete(&[id(10), id(10)]), stream.delete(&[id(10)])), (1, 0));

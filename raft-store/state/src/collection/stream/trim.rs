@@ -50,7 +50,8 @@ fn trim_acknowledged(
         budget.charge(0)?;
         end = end.min(group.last_delivered.next().map_or(end, |unread| stream.index_of(unread)));
     }
-    let (mut visited, mut kept) = (0, BTreeSet::new());
+    let mut visited = 0;
+    let mut kept = BTreeSet::new();
     loop {
         let next = end.min(count + kept.len());
         if next == visited {

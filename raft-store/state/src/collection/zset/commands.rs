@@ -63,7 +63,8 @@ struct AddOptions {
 
 impl AddOptions {
     fn parse(arguments: &[Bytes]) -> Result<(Self, &[[Bytes; 2]]), Rejection> {
-        let (mut options, mut rest) = (Self::default(), arguments);
+        let mut options = Self::default();
+        let mut rest = arguments;
         while let [option, after @ ..] = rest {
             let flag = match option {
                 option if is_keyword(option, "nx") => &mut options.only_new,
@@ -115,7 +116,9 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comman
     let score = |(text, member)| Ok((double(text).ok_or(Rejection::NotAFloat)?, member));
     let pairs: Vec<(f64, &Bytes)> =
         pairs.iter().map(|[text, member]| score((text, member))).collect::<Result<_, Rejection>>()?;
-    let (mut added, mut changed, mut last) = (0, 0, Ok(None));
+    let mut added = 0;
+    let mut changed = 0;
+    let mut last = Ok(None);
     set.update_all(
         &pairs,
         |(_, member)| &member[..],
@@ -185,7 +188,8 @@ fn pop(set: &mut SortedSet, arguments: &[Bytes], from_end: bool, budget: &mut Re
         [count] => positive(count)?,
         _ => return Err(syntax_error()),
     };
-    let (count, len) = (count.min(set.len()), set.len());
+    let count = count.min(set.len());
+    let len = set.len();
     let range = if from_end { len - count..len } else { 0..count };
     let popped = members_with_scores(set, range.clone(), from_end, budget)?;
     set.remove_ranks(range);
@@ -281,14 +285,16 @@ impl RangeBy {
         let (start, end) = match self {
             Self::Rank => return parse_index_range(min, max, set.len()),
             Self::Score => {
-                let (min, max) = (ScoreBound::parse(min)?, ScoreBound::parse(max)?);
+                let min = ScoreBound::parse(min)?;
+                let max = ScoreBound::parse(max)?;
                 (
                     set.count_before(|(score, _)| min.is_above(score)),
                     set.count_before(|(score, _)| !max.is_below(score)),
                 )
             }
             Self::Lex => {
-                let (min, max) = (LexBound::parse(min)?, LexBound::parse(max)?);
+                let min = LexBound::parse(min)?;
+                let max = LexBound::parse(max)?;
                 (
                     set.count_before_member(|member| min.is_above(member)),
                     set.count_before_member(|member| !max.is_below(member)),

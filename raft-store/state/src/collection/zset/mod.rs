@@ -69,7 +69,8 @@ impl SortedSet {
 
     /// Calls `new` with the member's current score and applies the result.
     fn update(&mut self, member: &[u8], new: impl FnOnce(Option<f64>) -> Update<f64>) {
-        let (mut current, mut update) = (None, Update::Keep);
+        let mut current = None;
+        let mut update = Update::Keep;
         if let Some(scores) = &mut self.scores {
             scores.update(member, |bytes| {
                 current = bytes.map(|bytes| decode_item(bytes).0);
@@ -102,7 +103,8 @@ impl SortedSet {
     ) {
         while let [argument, rest @ ..] = arguments {
             if let Some(scores) = self.scores.as_mut().filter(|scores| scores.should_merge(arguments.len())) {
-                let (mut removed, mut added) = (Vec::new(), Vec::new());
+                let mut removed = Vec::new();
+                let mut added = Vec::new();
                 scores.merge(
                     arguments,
                     member_of,
@@ -201,7 +203,8 @@ impl SortedSet {
     /// order and Redis leaves the result unspecified. All replicas must still agree, so this search is
     /// independent of page boundaries.
     pub(super) fn count_before_member(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        let (mut start, mut end) = (0, self.len());
+        let mut start = 0;
+        let mut end = self.len();
         while start < end {
             let middle = start.midpoint(end);
             match self.iter_from(middle).next() {

@@ -151,7 +151,8 @@ fn slot_with_locked_key_cannot_be_unassigned() {
 
 #[test]
 fn participant_reports_its_state_until_the_commit_is_forgotten() {
-    let (mut fixture, prepare) = (Fixture::new(), Command::Prepare(participate(1_000)));
+    let mut fixture = Fixture::new();
+    let prepare = Command::Prepare(participate(1_000));
     assert!(matches!(fixture.run(prepare.clone()), Reply::Many(_)));
     assert_eq!(fixture.run(resolve()), Reply::Done);
     assert_eq!(fixture.0.overdue(u64::MAX), [crate::map::OverdueTxn::Prepared(ID, vec![1, 3])]);
@@ -166,7 +167,8 @@ fn participant_reports_its_state_until_the_commit_is_forgotten() {
 
 #[test]
 fn resolve_before_prepare_aborts_transaction() {
-    let (mut fixture, prepare) = (Fixture::new(), |start_ms| Command::Prepare(participate(start_ms)));
+    let mut fixture = Fixture::new();
+    let prepare = |start_ms| Command::Prepare(participate(start_ms));
     assert_eq!(fixture.run(resolve()), Reply::Decided(false));
     assert_eq!(fixture.rejected(prepare(1_000)), Rejection::Aborted);
     assert_eq!(fixture.run(resolve()), Reply::Decided(false));
@@ -219,7 +221,8 @@ fn plain_set_has_the_same_effect_in_a_prepare_as_in_a_transaction() {
 }
 
 fn acquire_lock() -> Command {
-    let (value, content) = ("owner".into(), Content::Octets);
+    let value = "owner".into();
+    let content = Content::Octets;
     Command::Set(Set {
         key: k(),
         value,

@@ -103,7 +103,8 @@ fn redis_command_encoding_is_stable() {
 
 #[test]
 fn cross_group_commit_encoding_is_stable() {
-    let (id, j) = (TxnId(1 << 64 | 2), Key::new(7, b"j").unwrap());
+    let id = TxnId(1 << 64 | 2);
+    let j = Key::new(7, b"j").unwrap();
     let txn = || Txn::new(vec![(k(), Condition::Absent)], vec![Command::Get(Get::full(j.clone()))]);
     let cases: [(Command, &[u8]); 5] = [
         (

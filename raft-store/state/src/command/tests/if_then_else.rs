@@ -9,7 +9,8 @@ fn branch(compared: Vec<(Key, Condition)>, then: Vec<Command>, otherwise: Vec<Co
 
 fn run(fixture: &mut Fixture, compared: &[Condition]) -> bool {
     let compared = compared.iter().map(|condition| (k(), *condition)).collect();
-    let (then, otherwise) = (vec![incr(1, Some(0))], vec![incr(100, Some(0)), incr(100, None)]);
+    let then = vec![incr(1, Some(0))];
+    let otherwise = vec![incr(100, Some(0)), incr(100, None)];
     match fixture.run(branch(compared, then, otherwise)) {
         Reply::Branched { succeeded, replies } => {
             assert_eq!(replies.len(), if succeeded { 1 } else { 2 });

@@ -221,7 +221,8 @@ fn append_rejects_json_and_oversized_values() {
     fixture.run(set(&"x".repeat(VALUE_BYTES_CEILING)));
     assert_eq!(fixture.rejected(append(b"1", Content::Octets)), Rejection::TooLarge);
     let short = |len_max| {
-        let (suffix, content) = (Bytes::from_static(b"abc"), Content::Octets);
+        let suffix = Bytes::from_static(b"abc");
+        let content = Content::Octets;
         let key = Key::new(0, b"other").unwrap();
         Command::Append(Append { key, suffix, content, len_max, condition: Condition::None })
     };

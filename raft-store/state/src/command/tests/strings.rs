@@ -55,7 +55,8 @@ fn large_string_is_edited_in_place_unless_it_is_shared() {
         fixture.run(command);
         assert_eq!(fixture.entry().value.as_ptr(), address);
     }
-    let (shared, frozen) = (fixture.entry(), fixture.0.frozen_view());
+    let shared = fixture.entry();
+    let frozen = fixture.0.frozen_view();
     fixture.run(set_range);
     assert!(shared.value.starts_with(b"yx\0x") && shared.value.ends_with(b"xab"));
     assert!(fixture.entry().value.starts_with(b"yr\0x"));
@@ -64,7 +65,8 @@ fn large_string_is_edited_in_place_unless_it_is_shared() {
 
 #[test]
 fn commands_with_too_much_source_data_are_too_costly_for_the_log() {
-    let (to, len_max) = (|| Key::new(0, b"to").unwrap(), u64::MAX);
+    let to = || Key::new(0, b"to").unwrap();
+    let len_max = u64::MAX;
     let mut fixture = Fixture::new();
     fixture.run(pf_add(&["a"]));
     let merge = |count| Command::PfMerge(PfMerge { to: to(), from: vec![k(); count], len_max });

@@ -179,7 +179,9 @@ fn nested_commands_count_towards_expiry_budget() {
     let mut fixture = Fixture::new();
     let short_lived = |n: usize| {
         let key = Key::new(0, format!("key {n}").as_bytes()).unwrap();
-        let (value, content, expiry) = (Bytes::new(), Content::Octets, Expiry::AfterMs(5));
+        let value = Bytes::new();
+        let content = Content::Octets;
+        let expiry = Expiry::AfterMs(5);
         Command::Set(Set { key, value, content, expiry, condition: Condition::None })
     };
     fixture.run(txn(vec![], (0..400).map(short_lived).collect()));

@@ -33,7 +33,8 @@ proptest! {
 
     #[test]
     fn index_matches_sorted_multiset(steps in steps()) {
-        let (mut index, mut model) = (ExpiryIndex::default(), Vec::<ExpiryItem>::new());
+        let mut index = ExpiryIndex::default();
+        let mut model = Vec::<ExpiryItem>::new();
         for step in steps {
             match step {
                 Step::Insert(item) => {

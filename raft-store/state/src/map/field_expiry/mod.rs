@@ -143,9 +143,11 @@ impl TtlMap {
 
     /// Removes up to `max` due fields of an unlocked key. Returns their number, or 0 if the whole key was removed.
     fn expire_fields(&mut self, key: &Key, max: usize) -> usize {
-        let (at, now_ms) = (KeyLocation::of(key), self.time_ms());
+        let at = KeyLocation::of(key);
+        let now_ms = self.time_ms();
         let Some(found) = self.keyspace.find(at) else { return 0 };
-        let (stamp, is_large) = (found.record.stamp, found.record.is_large());
+        let stamp = found.record.stamp;
+        let is_large = found.record.is_large();
         // A new version would make an invalidated key visible again.
         if self.invalidations.is_invalidated(&found) {
             self.keyspace.remove_unlocked(at);

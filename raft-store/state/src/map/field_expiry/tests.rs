@@ -45,7 +45,8 @@ fn expiring(count: usize, deadline_ms: u64) -> Collection {
 }
 
 fn set(name: &str, collection: Collection) -> Command {
-    let (value, content) = (Bytes::new(), Content::Collection(collection));
+    let value = Bytes::new();
+    let content = Content::Collection(collection);
     Command::Set(Set { key: key(name), value, content, expiry: Expiry::Never, condition: Condition::None })
 }
 
@@ -146,8 +147,10 @@ fn field_deadlines_are_converted_between_clocks() {
 /// `RESTORE` with a TTL and without `REPLACE` is such a write.
 #[test]
 fn dry_run_commits_the_field_ttls_of_a_hash_that_is_written_like_a_lock() {
-    let (value, content) = (Bytes::new(), Content::Collection(expiring(1, 50)));
-    let (expiry, condition) = (Expiry::AfterMs(500), Condition::Absent);
+    let value = Bytes::new();
+    let content = Content::Collection(expiring(1, 50));
+    let expiry = Expiry::AfterMs(500);
+    let condition = Condition::Absent;
     let mut scratch = DryRun::new(9_000, &TtlPolicies::new());
     scratch.add(&key("h"), None, 100);
     scratch.run(&Command::Set(Set { key: key("h"), value, content, expiry, condition }));

@@ -8,7 +8,8 @@ fn key(name: &str) -> Key {
 }
 
 fn set(name: &str, tags: &[&str], condition: Condition) -> Command {
-    let (value, content) = (Bytes::from_static(b"v"), Content::Text.tagged(Tags::of(tags).unwrap()));
+    let value = Bytes::from_static(b"v");
+    let content = Content::Text.tagged(Tags::of(tags).unwrap());
     Command::Set(Set { key: key(name), value, content, expiry: Expiry::Never, condition })
 }
 
@@ -62,7 +63,8 @@ fn invalidated_entries_are_collected_then_purged() {
         apply(&mut map, set(name, tags, Condition::None));
     }
     invalidate(&mut map, tag("fifth"));
-    let (mut from, mut found) = (Some(Position::default()), 0);
+    let mut from = Some(Position::default());
+    let mut found = 0;
     while let Some(position) = from {
         let InvalidatedKeys { victims, next, .. } = map.view().invalidated_keys(position, 40, 0);
         found += victims.len();
@@ -80,7 +82,9 @@ fn invalidated_entries_are_collected_then_purged() {
 fn invalidation_rejects_stale_fill() {
     let mut map = TtlMap::owning_all();
     let lease = || {
-        let (value, content, expiry) = (Bytes::from_static(b"me"), Content::Octets, Expiry::AfterMs(50));
+        let value = Bytes::from_static(b"me");
+        let content = Content::Octets;
+        let expiry = Expiry::AfterMs(50);
         Command::Set(Set { key: key("a").fill_lease(), value, content, expiry, condition: Condition::Absent })
     };
     let is_free = |map: &TtlMap| map.get(&key("a").fill_lease()) == Lookup::Miss;
@@ -100,7 +104,8 @@ fn invalidation_rejects_stale_fill() {
 
 #[test]
 fn invalidation_migrates_with_its_slots() {
-    let (mut old, mut new) = (TtlMap::owning_all(), TtlMap::owning_all());
+    let mut old = TtlMap::owning_all();
+    let mut new = TtlMap::owning_all();
     apply(&mut old, set("a", &["red"], Condition::None));
     invalidate(&mut new, tag("red"));
     invalidate(&mut old, tag("red"));

@@ -58,8 +58,8 @@ struct IncomingSlots {
 impl CopiedKey {
     /// Copies a record. The key and a small value are allocated from `buffer`.
     pub(crate) fn of(found: &FoundRecord<'_>, buffer: &mut BytesMut) -> Self {
-        let (key, is_lock) =
-            (found.record.key.to_key_in(found.record.key.slot(), buffer), found.record.stamp.is_lock);
+        let key = found.record.key.to_key_in(found.record.key.slot(), buffer);
+        let is_lock = found.record.stamp.is_lock;
         Self { key, entry: Some(found.to_entry_in(buffer)), is_lock }
     }
 
@@ -245,7 +245,8 @@ fn stage_key(keyspace: &mut Keyspace, load: &mut BulkLoad, at: KeyLocation<'_>, 
     let deadline = entry.deadline.map(|deadline| deadline.min(DEADLINE_MS_MAX));
     let restart =
         |deadline| if mutant!(MigrationResetsTtl) { now_ms + deadline - modified_ms } else { deadline };
-    let (created_ms, is_lock) = (entry.created_ms.min(modified_ms), copied.is_lock && deadline.is_some());
+    let created_ms = entry.created_ms.min(modified_ms);
+    let is_lock = copied.is_lock && deadline.is_some();
     let version = if mutant!(VersionsGoBack) { keyspace.next_version() } else { entry.version };
     keyspace.raise_version(version);
     let stamp = Stamp { version, deadline: deadline.map(restart), created_ms, modified_ms, is_lock };

@@ -29,7 +29,9 @@ impl<'a> MigrationSource<'a> {
         from: Position,
         bytes: usize,
     ) -> (Vec<CopiedKey>, Option<Position>) {
-        let (mut chunk, mut size, mut last) = (Vec::new(), 0, None);
+        let mut chunk = Vec::new();
+        let mut size = 0;
+        let mut last = None;
         let mut buffer = BytesMut::with_capacity(bytes.min(2 * BATCH_BYTES_TARGET));
         let slots = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
         for (position, found) in self.0.entries(slots, from) {

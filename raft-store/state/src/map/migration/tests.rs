@@ -20,7 +20,8 @@ fn key(name: &str) -> Key {
 }
 
 fn set(name: &str, expiry: Expiry, condition: Condition) -> Command {
-    let (value, content) = (Bytes::copy_from_slice(name.as_bytes()), Content::Octets);
+    let value = Bytes::copy_from_slice(name.as_bytes());
+    let content = Content::Octets;
     Command::Set(Set { key: key(name), value, content, expiry, condition })
 }
 
@@ -46,7 +47,8 @@ fn slot() -> SlotSet {
 
 /// Returns the source with some keys, and the destination with those keys staged.
 fn start_migration() -> (TtlMap, TtlMap) {
-    let (mut from, mut to) = (owning(SlotSet::all()), owning(SlotSet::none()));
+    let mut from = owning(SlotSet::all());
+    let mut to = owning(SlotSet::none());
     for name in ["changed", "deleted", "kept"] {
         apply(&mut from, 100, set(name, Expiry::AfterMs(500), Condition::Absent));
     }
@@ -75,7 +77,8 @@ fn release() -> Command {
 fn acquire(from: &mut TtlMap) -> Command {
     let changed = from.dirty_keys().take().unwrap();
     let keys = copied_by(from, |from| from.migration_source().copy_keys(changed.clone()));
-    let (version, removed) = (from.version(), from.migration_source().tombstone_versions(&slot()));
+    let version = from.version();
+    let removed = from.migration_source().tombstone_versions(&slot());
     let slots = from.txns().released_slots(ID).unwrap();
     Command::AcquireSlots(AcquireSlots { id: ID, start_ms: AHEAD_MS, from: 1, slots, version, removed, keys })
 }

@@ -28,7 +28,8 @@ impl Model {
     }
 
     pub(super) fn move_element(&mut self, c: &MoveElement) -> Result<Reply, Rejection> {
-        let (from, to) = (self.current(&c.from, Condition::None)?, self.current(&c.to, Condition::None)?);
+        let from = self.current(&c.from, Condition::None)?;
+        let to = self.current(&c.to, Condition::None)?;
         let has_element = from.is_some_and(|from| is_of(&from, c.pop.command.kind()));
         if has_element && to.is_some_and(|to| !is_of(&to, c.push.0.kind())) {
             return Err(Rejection::WrongType);
@@ -45,7 +46,8 @@ impl Model {
     }
 
     pub(super) fn move_member(&mut self, c: &MoveMember) -> Result<Reply, Rejection> {
-        let (to, from) = (self.current(&c.to, Condition::None)?, self.current(&c.from, Condition::None)?);
+        let to = self.current(&c.to, Condition::None)?;
+        let from = self.current(&c.from, Condition::None)?;
         let Some(from) = from else { return Ok(MoveMember::reply(false)) };
         let Content::Collection(Collection::Set(set)) = &from.content else {
             return Err(Rejection::WrongType);
@@ -83,9 +85,11 @@ impl Model {
         let result = c.query.evaluate(&sources, &mut ReplyBudget::default())?;
         let reply = CollectionReply::count(result.len());
         if !result.is_empty() {
-            let (deadline, modified_ms) = (self.default_deadline(&c.to), self.time_ms);
+            let deadline = self.default_deadline(&c.to);
+            let modified_ms = self.time_ms;
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
-            let (value, content) = (Bytes::new(), Content::Collection(result));
+            let value = Bytes::new();
+            let content = Content::Collection(result);
             let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
             self.store(&c.to, entry, None)?;
         } else if old.is_some() {
@@ -112,7 +116,8 @@ impl Model {
         } else if !after.is_empty() && !after.is_unchanged_since(&before.fingerprint()) {
             let deadline = old.as_ref().map_or_else(|| self.default_deadline(&c.key), |old| old.deadline);
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
-            let (value, content) = (Bytes::new(), Content::Collection(after));
+            let value = Bytes::new();
+            let content = Content::Collection(after);
             let modified_ms = self.time_ms;
             let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
             self.store(&c.key, entry, None)?;

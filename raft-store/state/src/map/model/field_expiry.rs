@@ -36,7 +36,8 @@ impl Model {
         if self.is_invalidated(key, &entry) {
             return self.remove(key);
         }
-        let (deadlines, is_expired) = (field_deadlines(&entry), self.is_expired(&entry));
+        let deadlines = field_deadlines(&entry);
+        let is_expired = self.is_expired(&entry);
         let Content::Collection(Collection::Hash(hash)) = &mut entry.content else { return };
         for (_, field) in deadlines.iter().filter(|(deadline, _)| *deadline <= self.time_ms) {
             hash.remove(field);

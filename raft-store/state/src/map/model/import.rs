@@ -15,9 +15,11 @@ impl Model {
         }
         let entries = || c.keys.iter().filter_map(|copied| copied.entry.as_ref());
         self.version = entries().map(|entry| entry.version).fold(self.version, u64::max);
-        let (mut written, mut skipped) = (0, 0);
+        let mut written = 0;
+        let mut skipped = 0;
         for copied in &c.keys {
-            let (key, exists) = (&copied.key, self.visible(&copied.key).is_some());
+            let key = &copied.key;
+            let exists = self.visible(&copied.key).is_some();
             if exists && !c.replaces {
                 skipped += 1;
                 continue;

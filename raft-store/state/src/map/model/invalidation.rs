@@ -78,8 +78,11 @@ impl Model {
                 [((c.request_digest >> 64) as u64).to_le_bytes(), (c.request_digest as u64).to_le_bytes()]
                     .concat();
             put_reply(&mut value, &result.clone().shifted(-(self.time_ms as i64)));
-            let (created_ms, deadline) = (self.time_ms, Some(self.after(IDEMPOTENCY_TTL_MS)));
-            let (value, content, modified_ms) = (value.into(), Content::Octets, created_ms);
+            let created_ms = self.time_ms;
+            let deadline = Some(self.after(IDEMPOTENCY_TTL_MS));
+            let value = value.into();
+            let content = Content::Octets;
+            let modified_ms = created_ms;
             let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
             self.store(&c.reply_key, entry, None)?;
         }

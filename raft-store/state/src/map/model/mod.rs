@@ -383,7 +383,9 @@ impl Model {
             (Expiry::Default, _) | (Expiry::Keep, None) => self.default_deadline(&c.key),
         };
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
-        let (value, content, modified_ms) = (c.value.clone(), c.content.clone(), self.time_ms);
+        let value = c.value.clone();
+        let content = c.content.clone();
+        let modified_ms = self.time_ms;
         self.store(
             &c.key,
             Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms },

@@ -62,7 +62,8 @@ impl Model {
     pub(super) fn set_bit(&mut self, c: &SetBit) -> Result<Reply, Rejection> {
         let old = self.current_string(&c.key, Condition::None)?.map(decompressed);
         let mut bytes = old.as_ref().map_or(Vec::new(), |old| old.value.to_vec());
-        let (at, mask) = (c.offset >> 3, 1 << (7 - (c.offset & 7)));
+        let at = c.offset >> 3;
+        let mask = 1 << (7 - (c.offset & 7));
         let was = bytes.get(at as usize).map(|byte| byte & mask > 0);
         if was == Some(c.bit) {
             return Ok(Reply::Bit(c.bit));
@@ -92,7 +93,8 @@ impl Model {
         });
         let deadline = old.as_ref().map_or_else(|| self.default_deadline(key), |old| old.deadline);
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
-        let (value, modified_ms) = (bytes.into(), self.time_ms);
+        let value = bytes.into();
+        let modified_ms = self.time_ms;
         self.store(key, Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms }, None)
     }
 
@@ -126,7 +128,9 @@ impl Model {
             return Err(Rejection::ConditionNotMet);
         }
         if c.from == c.to {
-            let (version, deadline, len) = (entry.version, entry.deadline, entry.len);
+            let version = entry.version;
+            let deadline = entry.deadline;
+            let len = entry.len;
             return Ok(Reply::Written(Written { version, created: false, deadline, value: None, len }));
         }
         let written = self.store(&c.to, Entry { modified_ms: self.time_ms, ..entry }, None)?;
@@ -141,7 +145,8 @@ impl Model {
         if c.from == c.to || replaced.is_some() && !c.replace {
             return Err(Rejection::ConditionNotMet);
         }
-        let (created_ms, modified_ms) = (replaced.map_or(self.time_ms, |old| old.created_ms), self.time_ms);
+        let created_ms = replaced.map_or(self.time_ms, |old| old.created_ms);
+        let modified_ms = self.time_ms;
         self.store(&c.to, Entry { created_ms, modified_ms, ..entry }, None)
     }
 
@@ -186,7 +191,8 @@ fn power(scale: usize) -> BigInt {
 
 fn half_to_even(units: &BigUint, unit: &BigInt) -> BigUint {
     let unit = unit.magnitude();
-    let (integer, twice) = (units / unit, units % unit * 2_u8);
+    let integer = units / unit;
+    let twice = units % unit * 2_u8;
     let up = twice > *unit || twice == *unit && &integer % 2_u8 == BigUint::from(1_u8);
     integer + u8::from(up)
 }

@@ -28,7 +28,8 @@ impl Model {
         let mut bytes = before.clone();
         bytes.resize(c.ops.iter().map(FieldOp::needed_len).fold(before.len(), usize::max), 0);
         fits(&bytes, c.len_max)?;
-        let (mut replies, mut is_changed) = (Vec::new(), bytes != before);
+        let mut replies = Vec::new();
+        let mut is_changed = bytes != before;
         for op in &c.ops {
             let BitField { offset, bits, is_signed } = op.field();
             let was = op.field().get(&bytes);
@@ -74,7 +75,8 @@ impl Model {
             }
         };
         let bytes: Vec<u8> = (0..values.iter().map(Vec::len).max().unwrap_or(0)).map(byte_at).collect();
-        let (key, condition) = (c.to.clone(), Condition::None);
+        let key = c.to.clone();
+        let condition = Condition::None;
         if bytes.is_empty() {
             return self.delete(&Delete { key, condition });
         }

@@ -21,7 +21,8 @@ fn sets() -> impl Strategy<Value = Vec<Command>> {
     let lease = key().prop_map(|key| key.fill_lease());
     let key = prop_oneof![30 => many, 10 => key(), 1 => lease];
     let set = (key, 0..20usize, expiry).prop_map(|(key, len, expiry)| {
-        let (value, content) = (Bytes::from(vec![len as u8; len]), Content::Octets);
+        let value = Bytes::from(vec![len as u8; len]);
+        let content = Content::Octets;
         Command::Set(Set { key, value, content, expiry, condition: Condition::None })
     });
     prop::collection::vec(set, 0..12)
@@ -63,7 +64,8 @@ proptest! {
 
     #[test]
     fn replay_matches_sequential_apply(log in log()) {
-        let (mut one_by_one, mut replayed) = (TtlMap::owning_all(), TtlMap::owning_all());
+        let mut one_by_one = TtlMap::owning_all();
+        let mut replayed = TtlMap::owning_all();
         for batch in log.chunk_by(|(_, ends), _| !ends) {
             batch.iter().for_each(|(entry, _)| drop(one_by_one.apply(entry).unwrap()));
             let batch: Vec<_> = batch.iter().map(|(entry, _)| ReplayEntry::read(entry.clone()).unwrap()).collect();

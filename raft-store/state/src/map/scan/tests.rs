@@ -38,7 +38,8 @@ fn filled(time_ms: u64, commands: &[Command]) -> TtlMap {
 
 /// Runs a scan to the end. Returns all keys and the number of pages.
 fn scan_all(map: &TtlMap, mut request: ScanRequest) -> (Vec<Key>, usize) {
-    let (mut seen, mut pages) = (Vec::new(), 0);
+    let mut seen = Vec::new();
+    let mut pages = 0;
     loop {
         let page = map.view().scan(&request).unwrap();
         seen.extend(page.found.into_iter().map(|(key, _)| key));
@@ -74,8 +75,10 @@ proptest! {
     #[test]
     fn stable_keys_are_returned_exactly_once(before in changes(), steps in steps()) {
         let mut map = filled(1_000, &[before, set_all_keys()].concat());
-        let (mut stayed, mut ever) = (live(&map), live(&map));
-        let (mut from, mut seen) = (Some(Position::default()), Vec::new());
+        let mut stayed = live(&map);
+        let mut ever = live(&map);
+        let mut from = Some(Position::default());
+        let mut seen = Vec::new();
         for (by, commands, limit) in steps {
             let Some(position) = from else { break };
             map.apply(&packed(map.time_ms() + by, 0, &commands)).unwrap();
@@ -119,7 +122,8 @@ proptest! {
 /// A write of every key the random commands use.
 fn set_all_keys() -> Vec<Command> {
     let write = |key: Key| {
-        let (value, content) = (Bytes::from_static(b"v"), Content::Octets);
+        let value = Bytes::from_static(b"v");
+        let content = Content::Octets;
         Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None })
     };
     keys().into_iter().map(write).collect()

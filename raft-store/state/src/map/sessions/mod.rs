@@ -220,7 +220,8 @@ impl Sessions {
 
     /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let (mut input, mut sessions) = (Decoder::new(encoded), Self::default());
+        let mut input = Decoder::new(encoded);
+        let mut sessions = Self::default();
         while input.remaining() > 0 && !mutant!(SnapshotOmitsResults) {
             let (sender, forgotten_below, active_ms) = input.value()?;
             let mut session = Session { forgotten_below, active_ms, ..Session::default() };

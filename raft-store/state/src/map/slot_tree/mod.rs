@@ -104,7 +104,8 @@ impl SlotTable {
 
     /// Stores an entry, which takes `bytes`. Returns information about the entry that it replaced, if any.
     pub(crate) fn put(&mut self, entry: NewEntry<'_>, bytes: u64) -> Option<EntrySummary> {
-        let (namespace, size) = (entry.key.namespace, entry.summary(bytes));
+        let namespace = entry.key.namespace;
+        let size = entry.summary(bytes);
         let old = self.root.put(entry);
         self.usage.add(namespace, size);
         old.into_iter().for_each(|old| self.usage.remove(namespace, old));
@@ -175,7 +176,8 @@ impl TableBranch {
     }
 
     fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
-        let (hash, at) = (entry.hash, self.child_of(entry.hash, entry.key));
+        let hash = entry.hash;
+        let at = self.child_of(entry.hash, entry.key);
         let Some(child) = self.children.get_mut(at) else {
             self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
             return None;

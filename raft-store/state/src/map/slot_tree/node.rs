@@ -96,7 +96,8 @@ pub(super) fn remaining_leaves(mut path: LeafCursor<'_>) -> impl Iterator<Item =
 impl TableBranch {
     /// Returns the path to the leaf where the entries with this hash begin, if there are any.
     pub(super) fn path_to(&self, hash: KeyHash) -> LeafCursor<'_> {
-        let (mut path, mut branch) = (Vec::new(), self);
+        let mut path = Vec::new();
+        let mut branch = self;
         loop {
             let children = &branch.children[branch.child_of(hash, KeyRef::FIRST)..];
             match children {

@@ -60,7 +60,8 @@ fn empty_and_long_keys_mix_with_short_ones() {
 /// Puts an entry whose value is `value_len` times the version's last byte.
 fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Option<EntrySummary> {
     let stamp = Stamp { version, deadline: Some(version % 3), created_ms: 0, modified_ms: 0, is_lock: false };
-    let (key, value) = (key(number), vec![version as u8; value_len]);
+    let key = key(number);
+    let value = vec![version as u8; value_len];
     let key = KeyRef::from(&key);
     let mut record = Vec::new();
     put_head(&mut record, &stamp, key, &Content::Octets, value_len);
@@ -120,7 +121,8 @@ proptest! {
     /// Inline and large values, equal tags and equal hashes, enough of them for branches to split and join.
     #[test]
     fn table_matches_btree_map_model(steps in prop::collection::vec((0..5u8, 0..300u16, 0..30usize), 0..1500)) {
-        let (mut table, mut model) = (SlotTable::default(), Model::new());
+        let mut table = SlotTable::default();
+        let mut model = Model::new();
         for (version, (operation, number, len)) in (1..).zip(steps) {
             let position = sort_key(key(number));
             // First more is put than removed, then the other way round.

@@ -106,7 +106,8 @@ pub(crate) fn txns(
         let id = txn_id(input)?;
         let (participants, is_queried, mut results): (_, _, Vec<(_, Bytes)>) = input.value()?;
         results.iter_mut().for_each(|(_, result)| *result = Bytes::copy_from_slice(result));
-        let (since_ms, command_bytes) = (input.u64()?, input.varint()?);
+        let since_ms = input.u64()?;
+        let command_bytes = input.varint()?;
         let keys: Vec<LockedKey> =
             (0..input.count()?).map(|_| locked_key(input, head, detached)).collect::<Result<_, _>>()?;
         let flushed = flushed(input)?;
@@ -127,7 +128,8 @@ pub(crate) fn txns(
         );
     }
     for _ in 0..input.count()? {
-        let (id, since_ms) = (txn_id(input)?, input.u64()?);
+        let id = txn_id(input)?;
+        let since_ms = input.u64()?;
         let decision = match input.value()? {
             Some(groups) => Decision::Committed(since_ms, groups),
             None => Decision::Aborted(since_ms),
@@ -151,7 +153,8 @@ fn locked_key(
         DELETE_ABSENT => Ok(Intent::DeleteAbsent),
         other => Err(DecodeError::Unknown { what: "write intent", value: other.into() }),
     };
-    let (flags, change) = (input.u8()?, input.option(new)?);
+    let flags = input.u8()?;
+    let change = input.option(new)?;
     let is_lock = flags & IS_LOCK != 0;
     let has_deadline = matches!(&change, Some(Intent::Put(entry)) if entry.deadline.is_some());
     if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_deadline {

@@ -130,10 +130,13 @@ fn is_plain(set: &Set) -> bool {
 
 /// Returns the entry that a plain `SET` would write, and its reply.
 fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) {
-    let (at, now_ms, keyspace) = (KeyLocation::of(&set.key), map.time_ms(), &mut scratch.keyspace);
+    let at = KeyLocation::of(&set.key);
+    let now_ms = map.time_ms();
+    let keyspace = &mut scratch.keyspace;
     let current = map.view().visible(at).map(|found| found.record.stamp);
     let deadline = keyspace.cap_deadline(at, keyspace.deadline(at, set.expiry, current));
-    let (version, len) = (keyspace.next_version(), set.value.len() as u64);
+    let version = keyspace.next_version();
+    let len = set.value.len() as u64;
     revoke_fill_lease(keyspace, at);
     let entry = Entry {
         // The command's value would keep its whole log entry in memory.

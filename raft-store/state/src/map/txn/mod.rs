@@ -260,7 +260,8 @@ impl GroupTxns {
     fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> Self {
         let mut subset = Self::default();
         for key in keys {
-            let (at, is_key) = (KeyLocation::of(key), |(locked, _): &&(Key, Vec<LockHolder>)| locked == key);
+            let at = KeyLocation::of(key);
+            let is_key = |(locked, _): &&(Key, Vec<LockHolder>)| locked == key;
             let location = (at.slot, at.hash);
             if let Some(locked) = self.locks.get(&location).and_then(|bucket| bucket.iter().find(is_key)) {
                 subset.locks.entry(location).or_default().push(locked.clone());
@@ -371,7 +372,8 @@ impl Transactions {
         if self.is_prepared(id) {
             return Err(Rejection::Aborted);
         }
-        let (participants, slots) = (vec![destination], Some(slots));
+        let participants = vec![destination];
+        let slots = Some(slots);
         self.make_mut().lock(id, PreparedTxn { participants, since_ms, slots, ..PreparedTxn::default() });
         Ok(())
     }

@@ -199,7 +199,8 @@ impl DryRun {
 
     /// Returns by how many ms the deadlines of a key were moved when it was added, if it has any and is unchanged since.
     pub fn deadline_shift_ms(&self, key: &Key) -> Option<i64> {
-        let (read_ms, before) = (self.read_ms.get(key)?, self.read.get(key)?.as_ref()?);
+        let read_ms = self.read_ms.get(key)?;
+        let before = self.read.get(key)?.as_ref()?;
         let is_unchanged = self.entry(key, &ValuePart::Metadata)?.version == before.version
             && (!self.is_omitted(key) || self.calls_on(key).is_empty());
         is_unchanged.then(|| self.time_ms().wrapping_sub(*read_ms).cast_signed())
@@ -269,7 +270,8 @@ impl DryRun {
                 self.created.insert(key.clone());
             }
         }
-        let (reply_bytes, work_bytes) = (self.map.budget.used_bytes(), self.map.budget.work_bytes());
+        let reply_bytes = self.map.budget.used_bytes();
+        let work_bytes = self.map.budget.work_bytes();
         if reply_bytes > 0 || work_bytes > 0 {
             for key in command.written_keys() {
                 let charged = self.charged.entry(key.clone()).or_default();
@@ -405,7 +407,8 @@ impl DryRun {
     /// Like [`Self::commands`], but replays the renames and copies of large values if `share_group` is true for their
     /// keys.
     pub fn commands_within(&self, share_group: impl Fn(&Key, &Key) -> bool) -> Vec<Command> {
-        let (mut commands, done) = (Vec::new(), self.commands_by_key());
+        let mut commands = Vec::new();
+        let done = self.commands_by_key();
         // The commands had a budget each, but share one when replayed as a transaction. A rejection there
         // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
@@ -506,7 +509,8 @@ impl DryRun {
     }
 
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {
-        let (at, condition) = (KeyLocation::of(&key), Condition::None);
+        let at = KeyLocation::of(&key);
+        let condition = Condition::None;
         let after = self.map.keyspace.stored(at);
         if after.as_ref().map(|entry| entry.version) == before.map(|entry| entry.version) {
             return None;
@@ -543,7 +547,10 @@ impl DryRun {
 /// Returns the commands that commit a key that was created and removed again. They raise its tombstone version, so
 /// that a `WATCH` of the key fails.
 fn create_and_delete(key: &Key) -> [Command; 2] {
-    let (value, content, expiry, condition) = (Bytes::new(), Content::Octets, Expiry::Never, Condition::None);
+    let value = Bytes::new();
+    let content = Content::Octets;
+    let expiry = Expiry::Never;
+    let condition = Condition::None;
     [
         Command::Set(Set { key: key.clone(), value, content, expiry, condition }),
         Command::Delete(Delete { key: key.clone(), condition }),
@@ -648,7 +655,9 @@ mod tests {
     fn dry_run_commits_a_lock_as_a_lock() {
         let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
         scratch.add(&key("lock"), None, 100);
-        let (value, content, expiry) = (Bytes::from_static(b"me"), Content::Octets, Expiry::AfterMs(500));
+        let value = Bytes::from_static(b"me");
+        let content = Content::Octets;
+        let expiry = Expiry::AfterMs(500);
         let lock =
             Command::Set(Set { key: key("lock"), value, content, expiry, condition: Condition::Absent });
         scratch.run(&lock);
@@ -670,7 +679,8 @@ mod tests {
         replica.add(&list, None, 1_000);
         replica.run(&on(call("rpush", (0..100).map(|byte| Bytes::from(vec![byte; 1_000])).collect())));
         let read = |replica: &DryRun, part| {
-            let (entry, mut sent) = (replica.entry(&list, &part).unwrap(), Vec::new());
+            let entry = replica.entry(&list, &part).unwrap();
+            let mut sent = Vec::new();
             crate::map::put_entry(&mut sent, &entry);
             assert!(sent.len() < 1_200, "{} bytes", sent.len());
             entry
@@ -750,7 +760,9 @@ mod tests {
         scratch.run(&Command::Delete(Delete { key: key("absent"), condition }));
         scratch.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
         assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().deadline, Some(1_050));
-        let (value, content, expiry) = (Bytes::from_static(b"7"), Content::Octets, Expiry::Keep);
+        let value = Bytes::from_static(b"7");
+        let content = Content::Octets;
+        let expiry = Expiry::Keep;
         let expected = [
             Command::Delete(Delete { key: key("absent"), condition }),
             Command::Set(Set { key: key("counted"), value, content, expiry, condition }),

@@ -255,7 +255,9 @@ mod tests {
     }
 
     fn set(name: &str, expiry: Expiry) -> Command {
-        let (key, value, content) = (key(name), Bytes::from_static(b"v"), Content::Octets);
+        let key = key(name);
+        let value = Bytes::from_static(b"v");
+        let content = Content::Octets;
         Command::Set(Set { key, value, content, expiry, condition: Condition::None })
     }
 
@@ -297,7 +299,8 @@ mod tests {
         };
         assert_eq!(apply(&mut recording(), 1, &[Command::Txn(txn.clone())]), expected);
         for commits in [false, true] {
-            let (mut map, id) = (recording(), TxnId(1));
+            let mut map = recording();
+            let id = TxnId(1);
             let prepare = Prepare::lock(id, txn.clone());
             assert!(apply(&mut map, 1, &[Command::Prepare(prepare)]).is_empty());
             let events = apply(&mut map, 2, &[Command::Finish(Finish { id, commits })]);

@@ -126,7 +126,8 @@ mod tests {
     use crate::map::TtlMap;
 
     fn set(name: &str, expiry: Expiry) -> Command {
-        let (value, content) = (Bytes::from_static(b"v"), Content::Octets);
+        let value = Bytes::from_static(b"v");
+        let content = Content::Octets;
         Command::Set(Set { key: key(name), value, content, expiry, condition: Condition::None })
     }
 

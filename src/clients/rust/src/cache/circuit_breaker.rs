@@ -36,7 +36,8 @@ impl CircuitBreaker {
             return false;
         }
         if let Ok(probing) = self.probing.clone().try_lock_owned() {
-            let (breaker, client) = (self.clone(), client.clone());
+            let breaker = self.clone();
+            let client = client.clone();
             tokio::spawn(async move {
                 breaker.record(&client.call(&ApiRequest::new(Method::GET, "/readyz")).await);
                 sleep(PROBE_INTERVAL).await;

@@ -152,7 +152,8 @@ impl Grant {
     async fn keep(self: Arc<Self>, times: Times) {
         let renewal =
             self.request(Method::PATCH).json(&json!({ "op": "touch", "ttl_ms": millis(times.lease) }));
-        let (until, mut sent) = (after(times.load_max), Instant::now());
+        let until = after(times.load_max);
+        let mut sent = Instant::now();
         loop {
             sleep_until(sent + times.lease / RENEWALS_PER_TTL).await;
             sent = Instant::now();

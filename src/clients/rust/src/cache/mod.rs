@@ -242,7 +242,10 @@ impl<S> Cache<S> {
         F: Future<Output = Result<BTreeMap<String, T>, E>>,
     {
         let mut unread: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let (mut found, mut busy, mut awaited, mut until) = (BTreeMap::new(), BTreeSet::new(), None, None);
+        let mut found = BTreeMap::new();
+        let mut busy = BTreeSet::new();
+        let mut awaited = None;
+        let mut until = None;
         let mut discarded = BTreeSet::new();
         loop {
             let read = |key: String| async move {
@@ -352,7 +355,8 @@ impl<S> Cache<S> {
                 return cached.ok_or(error);
             }
         };
-        let (mut values, mut fills) = (BTreeMap::new(), Vec::new());
+        let mut values = BTreeMap::new();
+        let mut fills = Vec::new();
         for Load { key, lease, .. } in loads {
             let value = loaded.remove(&key);
             fills.extend(lease.map(|lease| self.fill(lease, key.clone(), value.clone())));

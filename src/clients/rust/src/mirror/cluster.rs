@@ -27,7 +27,8 @@ struct MirroredCluster {
 
 impl ClusterDestination {
     pub(super) async fn new(from: &Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
-        let (source, target) = (cluster(from).await?, cluster(&to).await?);
+        let source = cluster(from).await?;
+        let target = cluster(&to).await?;
         if source.cluster_id == target.cluster_id {
             return Err(ClientError::Invalid(
                 "cannot mirror: the source and the destination are the same cluster".into(),

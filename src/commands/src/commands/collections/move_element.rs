@@ -53,7 +53,8 @@ fn is_left(arg: &[u8]) -> Result<bool, Value> {
 }
 
 fn plan_move(context: &Context, [source, target]: [&Bytes; 2], pop: &str, push: &str) -> PlanResult {
-    let (from, to) = (key(context, source)?, key(context, target)?);
+    let from = key(context, source)?;
+    let to = key(context, target)?;
     let push_command = CollectionCommand::find(push.as_bytes()).ok_or_else(unexpected_reply)?;
     let moved = MoveElement { from, pop: call(pop, Vec::new())?, to, push: PushCommand(push_command) };
     let builder = WriteReplyBuilder::new(|_, mut applied| {

@@ -190,7 +190,8 @@ fn lookup_pattern(
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
         return Ok(vec![None; elements.len()]);
     };
-    let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
+    let prefix = &pattern[..star];
+    let suffix = &pattern[star + 1..];
     let arrow = suffix.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < suffix.len());
     let (suffix, field) = arrow.map_or((suffix, None), |at| (&suffix[..at], Some(&suffix[at + 2..])));
     let mut keys = Vec::new();

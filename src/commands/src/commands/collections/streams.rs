@@ -175,7 +175,8 @@ fn subcommand(
     let key = key.clone();
     let group = rest.first().cloned().unwrap_or_default();
     Ok(with_group_error(plan, move || {
-        let (key, group) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&group));
+        let key = String::from_utf8_lossy(&key);
+        let group = String::from_utf8_lossy(&group);
         format!("NOGROUP No such consumer group '{group}' for key name '{key}'")
     }))
 }
@@ -187,7 +188,8 @@ fn on_group(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let key = String::from_utf8_lossy(key);
+    let group = String::from_utf8_lossy(group);
     format!("NOGROUP No such key '{key}' or consumer group '{group}'")
 }
 
@@ -312,7 +314,8 @@ pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
 fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
     let StreamArguments { count, streams, .. } = StreamArguments::from_args(args, false)?;
     let count = Bytes::from(count.to_string());
-    let (mut reads, mut builders) = (Few::new(), Vec::new());
+    let mut reads = Few::new();
+    let mut builders = Vec::new();
     for (key, id) in &streams {
         let planned = if id == "$" || id == ">" {
             // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
@@ -325,7 +328,8 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
         builders.push(builder);
     }
     let builder = ReadReplyBuilder::new(move |context, results| {
-        let (mut found, mut budget) = (Vec::new(), ReplyBudget::default());
+        let mut found = Vec::new();
+        let mut budget = ReplyBudget::default();
         for (((key, id), builder), result) in streams.into_iter().zip(builders).zip(results) {
             let reply = builder.build(context, std::slice::from_mut(result));
             if let Err(error) = reply.charge(&mut budget) {
@@ -352,7 +356,8 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
 fn xreadgroup(context: &Context, args: &[Bytes]) -> PlanResult {
     let StreamArguments { group, count, no_ack, streams, .. } = StreamArguments::from_args(args, true)?;
     let [group, consumer] = group.ok_or_else(|| Value::err("Missing GROUP option for XREADGROUP"))?;
-    let (count, no_ack) = (Bytes::from(count.to_string()), Bytes::from(if no_ack { "1" } else { "0" }));
+    let count = Bytes::from(count.to_string());
+    let no_ack = Bytes::from(if no_ack { "1" } else { "0" });
     // Each stream's command repeats the names, so the total can be far larger than the request.
     let names_bytes = (group.len() + consumer.len()).saturating_mul(streams.len());
     ReplyBudget::default().charge(names_bytes).map_err(Value::err)?;

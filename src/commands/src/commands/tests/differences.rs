@@ -83,7 +83,8 @@ fn redis_writes_octets_and_reads_json_as_text() {
 #[test]
 fn key_length_is_limited() {
     let mut server = Server::new();
-    let (longest, longer) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
+    let longest = "k".repeat(KEY_BYTES_MAX);
+    let longer = "k".repeat(KEY_BYTES_MAX + 1);
     assert_replies(
         &mut server,
         &[

@@ -67,7 +67,8 @@ fn oversized_values_are_rejected_by_every_write_command() {
     let too_long = format!(
         "{prefix}: the value would exceed the limit that --value-max sets (at most 67108864 bytes)\n"
     );
-    let (largest, oversized) = ("x".repeat(1 << 20), "x".repeat((1 << 20) + 1));
+    let largest = "x".repeat(1 << 20);
+    let oversized = "x".repeat((1 << 20) + 1);
     assert_eq!(format_reply(&server.call(&format!("SET k {largest}"))), "OK\n");
     let with_limit = format!("{prefix}: the limit is 1048576 bytes (--value-max)\n");
     for line in ["SET l", "SETNX l", "GETSET l", "MSET l", "SETEX l 1"] {

@@ -42,8 +42,10 @@ impl Server {
 
     /// Writes a key as the HTTP API does.
     pub(super) fn put_json(&mut self, key: &str, json: &'static str) {
-        let (value, content) = (Bytes::from_static(json.as_bytes()), Content::Json);
-        let (expiry, condition) = (Expiry::Never, Condition::None);
+        let value = Bytes::from_static(json.as_bytes());
+        let content = Content::Json;
+        let expiry = Expiry::Never;
+        let condition = Condition::None;
         self.apply_command(&Command::Set(Set { key: test_key(key), value, content, expiry, condition }));
     }
 

@@ -7,10 +7,12 @@ use super::fake_server::Server;
 /// are its reply.
 fn replay(transcript: &str) {
     let mut server = Server::new();
-    let (mut calls, mut mismatches) = (0, Vec::new());
+    let mut calls = 0;
+    let mut mismatches = Vec::new();
     for exchange in format!("\n{transcript}").split("\n> ").skip(1) {
         let lines = exchange.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>();
-        let (expected, reply) = (lines[1..].join("\n") + "\n", format_reply(&server.call(lines[0])));
+        let expected = lines[1..].join("\n") + "\n";
+        let reply = format_reply(&server.call(lines[0]));
         calls += 1;
         // A size error continues with the limit and its setting.
         let is_extended =

@@ -217,7 +217,8 @@ impl Encoder<'_> {
 
     /// Returns the length of a Lua table that is an array, or at most 0 for any other table.
     fn array_length(&mut self, table: &Table) -> mlua::Result<i32> {
-        let (mut length, mut items) = (0, 0_i32);
+        let mut length = 0;
+        let mut items = 0_i32;
         for pair in table.pairs::<Value, Value>() {
             self.output.steps.charge(1)?;
             match pair?.0 {

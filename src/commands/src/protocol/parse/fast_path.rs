@@ -21,7 +21,8 @@ const INLINE_ARGUMENTS_MAX: usize = 32;
 pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
     let (count, mut at) =
         number(buffer, 0, b'*').filter(|(count, _)| (1..=limits.arguments).contains(count))?;
-    let (mut ranges, mut bytes) = (SmallVec::<[Range<usize>; INLINE_ARGUMENTS_MAX]>::new(), 0);
+    let mut ranges = SmallVec::<[Range<usize>; INLINE_ARGUMENTS_MAX]>::new();
+    let mut bytes = 0;
     for _ in 0..count {
         let (len, start) = number(buffer, at, b'$')?;
         (at, bytes) = (start + len + LINE_END, bytes + len);
@@ -31,7 +32,8 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
         ranges.push(start..start + len);
     }
     let (last, others) = ranges.split_last()?;
-    let (mut command, mut frame) = (buffer.split_to(at).freeze(), Frame::with_capacity(count));
+    let mut command = buffer.split_to(at).freeze();
+    let mut frame = Frame::with_capacity(count);
     for range in others {
         frame.push(command.slice(range.clone()));
     }
@@ -46,7 +48,8 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
 #[inline(always)]
 fn number(bytes: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let [first, digit @ b'0'..=b'9', rest @ ..] = bytes.get(at..)? else { return None };
-    let (mut number, mut rest) = (usize::from(digit - b'0'), rest);
+    let mut number = usize::from(digit - b'0');
+    let mut rest = rest;
     // A number that begins with 0 has no further digits.
     while let [digit @ b'0'..=b'9', after @ ..] = rest
         && (1..=NUMBER_MAX / 10).contains(&number)

@@ -16,7 +16,9 @@ const LIMITS: Limits = Limits {
 /// Feeds `pieces` to a parser. Returns the commands and the fatal error, if any. An oversized command appears
 /// as its error text.
 fn parse(pieces: &[&[u8]]) -> (Vec<Frame>, Option<ProtocolError>) {
-    let (mut parser, mut buffer, mut frames) = (Parser::new(LIMITS), BytesMut::new(), Vec::new());
+    let mut parser = Parser::new(LIMITS);
+    let mut buffer = BytesMut::new();
+    let mut frames = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);
         loop {
@@ -86,14 +88,15 @@ fn oversized_command_is_discarded_and_parsing_continues() {
     let bytes = [large(10_000), large(10_001), many, heavy, b"PING\r\n".to_vec()].concat();
     let (frames, error) = parse(&[&bytes]);
     let names: Vec<_> = frames.iter().map(|frame| frame[0].clone()).collect();
-    let (argument, command) =
-        (ProtocolError::LongArgument.to_string(), ProtocolError::LongCommand.to_string());
+    let argument = ProtocolError::LongArgument.to_string();
+    let command = ProtocolError::LongCommand.to_string();
     assert_eq!(
         (names, error),
         (vec!["SET".into(), argument.into(), command.clone().into(), command.into(), "PING".into()], None)
     );
 
-    let (mut parser, mut buffer) = (Parser::new(LIMITS), BytesMut::new());
+    let mut parser = Parser::new(LIMITS);
+    let mut buffer = BytesMut::new();
     for piece in large(50_000).chunks(1000) {
         buffer.extend_from_slice(piece);
         let next = parser.next(&mut buffer);
@@ -120,7 +123,8 @@ fn only_small_arguments_of_incomplete_commands_are_copied() {
     for (received, expected) in [(bytes.len(), [true; 4]), (bytes.len() - 1, [false, false, true, false])] {
         let mut buffer = BytesMut::with_capacity(bytes.len());
         buffer.extend_from_slice(&bytes[..received]);
-        let (mut parser, read_into) = (Parser::new(LIMITS), buffer.as_ptr_range());
+        let mut parser = Parser::new(LIMITS);
+        let read_into = buffer.as_ptr_range();
         let mut frame = parser.next(&mut buffer).unwrap();
         if frame.is_none() {
             buffer.extend_from_slice(&bytes[received..]);
@@ -134,7 +138,8 @@ fn only_small_arguments_of_incomplete_commands_are_copied() {
 
 #[test]
 fn partial_command_reports_missing_bytes() {
-    let (mut parser, mut buffer) = (Parser::new(LIMITS), BytesMut::from(&b"*1\r\n$9000\r\nabc"[..]));
+    let mut parser = Parser::new(LIMITS);
+    let mut buffer = BytesMut::from(&b"*1\r\n$9000\r\nabc"[..]);
     assert_eq!(parser.next(&mut buffer), Ok(None));
     assert_eq!((parser.missing_bytes(&buffer), parser.is_within_command()), (9000 + 2 - 3, true));
 }

@@ -31,7 +31,8 @@ const LOG_DEFAULT: &str = "info,openraft=error";
 
 impl Default for Settings {
     fn default() -> Self {
-        let (log, log_format) = (LOG_DEFAULT.into(), LogFormat::Human);
+        let log = LOG_DEFAULT.into();
+        let log_format = LogFormat::Human;
         let node = Config::default();
         Self {
             node,

@@ -17,7 +17,8 @@ const TAG: &str = "backup";
 
 /// Adds the backup and import endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (head, imported) = (document.schema::<BackupHead>(), document.schema::<ImportedView>());
+    let head = document.schema::<BackupHead>();
+    let imported = document.schema::<ImportedView>();
     let backup = base_operation("backUp", "Stream a point-in-time backup of all keys")
         .description(
             "If the request body is the header of a full backup, the response is an incremental backup \

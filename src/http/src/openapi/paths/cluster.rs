@@ -96,7 +96,8 @@ fn settings(document: &mut Document) {
 }
 
 fn init(document: &mut Document) {
-    let (body, formed) = (document.schema::<InitBody>(), document.schema::<InitResponse>());
+    let body = document.schema::<InitBody>();
+    let formed = document.schema::<InitResponse>();
     let init = admin(TAG, "initCluster", "Bootstrap a cluster from this node and its peers")
         .description("If the cluster already exists, nothing changes and the response has `created: false`.")
         .optional_body(json!({ "application/json": { "schema": body } }))
@@ -107,7 +108,8 @@ fn init(document: &mut Document) {
 }
 
 fn rebalancing(document: &mut Document) {
-    let (view, body) = (document.schema::<RebalanceView>(), document.schema::<RebalanceSettings>());
+    let view = document.schema::<RebalanceView>();
+    let body = document.schema::<RebalanceSettings>();
     let show = admin(TAG, "showRebalancing", "Show the automatic rebalancing of replicas and leaders")
         .params(&[&REPLICATION_FACTOR])
         .json_response(200, "The planned moves and their reasons", &[], view)
@@ -123,7 +125,8 @@ fn rebalancing(document: &mut Document) {
 }
 
 fn nodes(document: &mut Document) {
-    let (all, body) = (document.schema::<Nodes>(), document.schema::<AddNodeBody>());
+    let all = document.schema::<Nodes>();
+    let body = document.schema::<AddNodeBody>();
     let node = document.schema::<NodeView>();
     let list = admin(TAG, "listNodes", "List the nodes").json_response(200, "The nodes", &[], all);
     let add = admin(TAG, "addNode", "Add a node with this id and these addresses")
@@ -157,7 +160,8 @@ fn node_example() -> Value {
 }
 
 fn operations(document: &mut Document) {
-    let (all, one) = (document.schema::<Operations>(), document.schema::<Operation>());
+    let all = document.schema::<Operations>();
+    let one = document.schema::<Operation>();
     let list = admin(TAG, "listOperations", "List long-running operations, newest first")
         .json_response(200, "Current and recent operations", &[], all)
         .link(200, "showOperation", json!({ "id": "$response.body#/operations/0/id" }));

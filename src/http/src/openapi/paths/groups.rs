@@ -20,7 +20,8 @@ const TAG: &str = "groups";
 
 /// Adds the group and slot endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (all, view) = (document.schema::<Groups>(), document.schema::<GroupView>());
+    let all = document.schema::<Groups>();
+    let view = document.schema::<GroupView>();
     let list = admin(TAG, "listGroups", "List the groups").json_response(200, "The groups", &[], all);
     document.add("get", "/v1/cluster/groups", list);
     slots(document);
@@ -45,7 +46,8 @@ pub(super) fn add(document: &mut Document) {
 
 /// Describes adding and removing groups, and slot migration.
 fn slots(document: &mut Document) {
-    let (count, span) = (document.schema::<AddGroupsBody>(), document.schema::<MoveSlotsBody>());
+    let count = document.schema::<AddGroupsBody>();
+    let span = document.schema::<MoveSlotsBody>();
     let add = admin(TAG, "addGroups", "Add groups and migrate a share of the slots to each")
         .optional_body(json!({ "application/json": { "schema": count, "example": { "count": 3 } } }))
         .errors(BODY_ERRORS)

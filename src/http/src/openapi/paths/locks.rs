@@ -15,7 +15,8 @@ const LOCK: &str = "/v1/locks/{ns}/{name}";
 
 /// Adds the lock endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (taken, view) = (document.schema::<LockBody>(), document.schema::<LockView>());
+    let taken = document.schema::<LockBody>();
+    let view = document.schema::<LockView>();
     let get = lock("getLock", "Show a lock and its owner")
         .json_response(200, "The lock", &[], view.clone())
         .errors(&[Miss]);

@@ -16,7 +16,8 @@ const TAG: &str = "mirror";
 
 /// Adds the `/v1/mirror` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (cluster, merged) = (document.schema::<MirrorView>(), document.schema::<MergedView>());
+    let cluster = document.schema::<MirrorView>();
+    let merged = document.schema::<MergedView>();
     let show =
         base_operation("showMirrored", "Show the cluster id").json_response(200, "The cluster", &[], cluster);
     document.add("get", "/v1/mirror/{ns}", show);

@@ -15,7 +15,8 @@ const TAG: &str = "namespaces";
 
 /// Adds the `/v1/namespaces` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (all, one) = (document.schema::<Namespaces>(), document.schema::<NamespaceView>());
+    let all = document.schema::<Namespaces>();
+    let one = document.schema::<NamespaceView>();
     let list = admin(TAG, "listNamespaces", "List the namespaces with their settings and usage")
         .json_response(200, "The namespaces", &[], all)
         .link(200, "showNamespace", json!({ "ns": "$response.body#/namespaces/0/name" }));

@@ -49,8 +49,9 @@ pub(super) fn add(document: &mut Document) {
 
 /// Describes the log filter and slow log endpoints.
 fn log(document: &mut Document) {
-    let (view, changed, slow) =
-        (document.schema::<LogView>(), document.schema::<LogFilterChanged>(), document.schema::<SlowView>());
+    let view = document.schema::<LogView>();
+    let changed = document.schema::<LogFilterChanged>();
+    let slow = document.schema::<SlowView>();
     let show = admin(TAG, "showLog", "Show this node's log filter").json_response(
         200,
         "The filter",

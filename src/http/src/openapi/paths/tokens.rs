@@ -13,14 +13,16 @@ const TAG: &str = "tokens";
 
 /// Adds the `/v1/tokens` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let (all, one) = (document.schema::<Tokens>(), document.schema::<TokenView>());
+    let all = document.schema::<Tokens>();
+    let one = document.schema::<TokenView>();
     let list = admin(TAG, "listTokens", "List the tokens, without their secrets").json_response(
         200,
         "The tokens",
         &[],
         all,
     );
-    let (body, created) = (document.schema::<TokenBody>(), document.schema::<TokenCreated<'static>>());
+    let body = document.schema::<TokenBody>();
+    let created = document.schema::<TokenCreated<'static>>();
     let create = admin(TAG, "createToken", "Create a token")
         .description("The token's secret is returned only in this response.")
         .json_body(body, json!({ "name": "app", "allow": ["~user:* +@all -@admin db=default"] }))

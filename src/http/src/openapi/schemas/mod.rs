@@ -67,7 +67,8 @@ fn count(text: &str) -> Value {
 }
 
 fn integer(text: &str) -> Value {
-    let (minimum, maximum) = (i64::MIN, i64::MAX);
+    let minimum = i64::MIN;
+    let maximum = i64::MAX;
     json!({ "type": ["integer", "null"], "minimum": minimum, "maximum": maximum, "description": text })
 }
 

@@ -64,7 +64,8 @@ async fn buffered_writer_is_flushed_after_each_batch() {
     let (near, mut far) = tokio::io::duplex(1000);
     let (mut input, output) = tokio::io::split(near);
     let mut output = tokio::io::BufWriter::new(output);
-    let (mut ours, mut theirs) = (FrameReader::default(), FrameReader::default());
+    let mut ours = FrameReader::default();
+    let mut theirs = FrameReader::default();
     tokio::select! {
         ended = drive_both(&mut input, &mut output, &mut ours, &end, &context) => panic!("{ended}"),
         read = theirs.read(&mut far, FRAME_BYTES_MAX) => assert_eq!(read.unwrap(), frame),

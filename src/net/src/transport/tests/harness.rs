@@ -92,7 +92,8 @@ pub(super) fn introduce(from: &Transport, node: u64, to: &Transport) {
 
 /// Returns node 1, which knows node 2, and node 2, which serves `handler`.
 pub(super) async fn pair(handler: Arc<dyn Handler>) -> (Transport, Transport) {
-    let (one, two) = (start(1, echo()).await, start(2, handler).await);
+    let one = start(1, echo()).await;
+    let two = start(2, handler).await;
     introduce(&one, 2, &two);
     (one, two)
 }

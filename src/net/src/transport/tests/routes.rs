@@ -33,8 +33,9 @@ async fn await_route(from: &Transport, to: u64, route: Route) {
 #[tokio::test]
 async fn relayed_call_names_its_sender_and_only_its_receiver_responds() {
     let ((at_two, mut calls), (at_relay, mut relay_calls)) = (collect(), collect());
-    let (one, two, relay) =
-        (start_probing(1, echo()).await, start_probing(2, at_two).await, start_probing(3, at_relay).await);
+    let one = start_probing(1, echo()).await;
+    let two = start_probing(2, at_two).await;
+    let relay = start_probing(3, at_relay).await;
     let _firewalls = (break_link(&one, 2).await, break_link(&two, 1).await);
     for (id, node) in [(1, &one), (2, &two)] {
         introduce(node, 3, &relay);
@@ -63,7 +64,8 @@ async fn relayed_call_names_its_sender_and_only_its_receiver_responds() {
 
 #[tokio::test]
 async fn node_that_accepts_no_connections_serves_calls_over_its_own() {
-    let (one, two) = (start_probing(1, echo()).await, start_probing(2, membership()).await);
+    let one = start_probing(1, echo()).await;
+    let two = start_probing(2, membership()).await;
     let _firewall = break_link(&one, 2).await;
     introduce(&two, 1, &one);
     await_route(&one, 2, Route::Reverse).await;

@@ -27,7 +27,8 @@ async fn bind(node: u64, network: &MemoryNet) -> std::io::Result<Transport> {
 #[tokio::test]
 async fn calls_travel_over_any_network() {
     let network = MemoryNet::default();
-    let (one, two) = (bind(1, &network).await.unwrap(), bind(2, &network).await.unwrap());
+    let one = bind(1, &network).await.unwrap();
+    let two = bind(2, &network).await.unwrap();
     one.set_peer(2, &two.local_addr().to_string());
     assert_eq!(call(&one, 2, "over").await.unwrap(), "over");
     let large = Bytes::from(vec![7; 3 << 20]);

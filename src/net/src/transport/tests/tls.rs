@@ -39,7 +39,9 @@ impl TestCa {
         let [cert, key, ca] = ["cert", "key", "ca"].map(|name| self.dir.path().join(name));
         std::fs::write(&cert, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();
-        let (tls_cert, tls_key, tls_ca) = (Some(cert), Some(key), Some(ca));
+        let tls_cert = Some(cert);
+        let tls_key = Some(key);
+        let tls_ca = Some(ca);
         let config = Config { tls_cert, tls_key, tls_ca, ..Config::default() };
         Net::Tls(Security::load(&config).unwrap().peers().unwrap())
     }
@@ -106,7 +108,8 @@ async fn a_wrong_cluster_is_refused_inside_tls() {
 
 #[tokio::test]
 async fn peers_with_different_cas_reject_each_other() {
-    let (ours, theirs) = (TestCa::new(), TestCa::new());
+    let ours = TestCa::new();
+    let theirs = TestCa::new();
     let (one, two) = pair_on(ours.node(), theirs.node()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("UnknownIssuer"));
     assert_eq!(two.stats().frames_in, 0);
@@ -115,7 +118,8 @@ async fn peers_with_different_cas_reject_each_other() {
 #[tokio::test]
 async fn expired_nodes_neither_dial_nor_are_dialled() {
     let signed = TestCa::new();
-    let (good, late) = (signed.node(), signed.net(Purpose::Node, -1));
+    let good = signed.node();
+    let late = signed.net(Purpose::Node, -1);
     let (one, _two) = pair_on(good.clone(), late.clone()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("expired"));
     let (one, two) = pair_on(late, good).await;

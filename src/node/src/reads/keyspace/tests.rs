@@ -14,7 +14,8 @@ use crate::metadata::{BootstrapPlan, NodeRecord};
 const GROUPS: u32 = 5;
 
 fn metadata() -> ClusterMetadata {
-    let (resp, resp_cluster) = (None, None);
+    let resp = None;
+    let resp_cluster = None;
     let record = NodeRecord {
         http: "h".into(),
         peer: "p".into(),
@@ -44,7 +45,9 @@ fn maps(metadata: &ClusterMetadata, keys: &[Key]) -> BTreeMap<GroupId, TtlMap> {
         let mut packer = BatchBuilder::new();
         packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots }));
         for key in keys.iter().filter(|key| of_group(&key.slot())) {
-            let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+            let content = Content::Octets;
+            let expiry = Expiry::Never;
+            let condition = Condition::None;
             let set = Set { key: key.clone(), value: "v".into(), content, expiry, condition };
             packer.push(&Command::Set(set));
         }
@@ -88,7 +91,8 @@ proptest! {
         let metadata = metadata();
         let keys: Vec<Key> = names.iter().map(|name| Key::new(0, name.as_bytes()).unwrap()).collect();
         let maps = maps(&metadata, &keys);
-        let (mut from, mut seen) = (Some(Position::default()), Vec::new());
+        let mut from = Some(Position::default());
+        let mut seen = Vec::new();
         while let Some(position) = from {
             let (rows, next) = page(&metadata, &maps, position, limit, (slots, groups_max));
             prop_assert!(rows.len() <= limit);

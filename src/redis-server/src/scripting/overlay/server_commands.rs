@@ -30,7 +30,8 @@ pub(in crate::scripting) struct Origin {
 
 impl Origin {
     pub(in crate::scripting) fn of(call: &Call<'_>) -> Self {
-        let (listener_kind, local) = (call.session.listener_kind, call.session.client.local);
+        let listener_kind = call.session.listener_kind;
+        let local = call.session.client.local;
         Self { shared: call.shared.this.clone(), listener_kind, local }
     }
 
@@ -55,7 +56,9 @@ impl Overlay {
         if args.len() > RESP_SERVER_ARGUMENTS_MAX {
             return Err(Value::err(format_args!("too many arguments for '{}' command", spec.name)));
         }
-        let (node, context, arguments) = (&self.node, self.context, &args[1..]);
+        let node = &self.node;
+        let context = self.context;
+        let arguments = &args[1..];
         self.check_time().map_err(Value::err)?;
         let origin = &self.actor.origin;
         let shared = origin.shared.upgrade().ok_or_else(|| Value::err("the node is shutting down"))?;

@@ -40,7 +40,8 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
 }
 
 async fn start_node() -> (ClusterNode, tempfile::TempDir) {
-    let (dir, address) = (quorate_test_dir::tempdir().unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let data_dir = dir.path().to_owned();
     let config = Config {
         id: 1,
@@ -88,11 +89,10 @@ async fn key_limit_applies_to_scripts_but_not_to_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_panic_fails_one_request_and_is_counted() {
     let (node, _dir) = start_node().await;
-    let (scripts, incr) = (
-        Arc::new(ScriptScheduler::new(&MemoryPlan::default())),
-        quorate_commands::commands::find(b"incr").unwrap(),
-    );
-    let (panics_before, rounds) = (task_supervision::panics(), quorate_base::blocking::cores() as i64 + 1);
+    let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
+    let incr = quorate_commands::commands::find(b"incr").unwrap();
+    let panics_before = task_supervision::panics();
+    let rounds = quorate_base::blocking::cores() as i64 + 1;
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
     for round in 1..=rounds {
         let run = |command| scripts.run(&node, job(command));

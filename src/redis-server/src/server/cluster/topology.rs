@@ -186,7 +186,8 @@ impl ClusterReport<'_> {
         };
         let led_by_one =
             |state| move |range: &ServedSlots| range.leader.is_some_and(|leader| self.state(leader) == state);
-        let (assigned, ok) = (count(&|_| true), count(&led_by_one(PeerState::Alive)));
+        let assigned = count(&|_| true);
+        let ok = count(&led_by_one(PeerState::Alive));
         let suspected = count(&led_by_one(PeerState::Suspect));
         let leaders: BTreeSet<_> = ranges.iter().filter_map(|range| range.leader).collect();
         let state = if ok + suspected == u32::from(SLOTS) { "ok" } else { "fail" };
@@ -209,7 +210,8 @@ impl ClusterReport<'_> {
 /// Returns a node's id for Redis Cluster and Sentinel clients: 40 hex digits derived from the cluster id and the
 /// node id.
 pub(crate) fn redis_node_id(cluster: &str, node: NodeId) -> String {
-    let (first, second) = (fnv(cluster, 0), fnv(cluster, 1) as u32);
+    let first = fnv(cluster, 0);
+    let second = fnv(cluster, 1) as u32;
     format!("{first:016x}{second:08x}{node:016x}")
 }
 

@@ -53,7 +53,9 @@ fn leaders_are_masters_and_other_voters_are_replicas() {
         assert_eq!(report.replicas(range).collect::<Vec<_>>(), [3]);
     }
     assert_eq!([1, 2, 3].map(|node| report.master_of(node)), [None, None, Some(1)]);
-    let (first, second, third) = (report.id(1), report.id(2), report.id(3));
+    let first = report.id(1);
+    let second = report.id(2);
+    let third = report.id(3);
     let expected = format!(
         "{first} h1:7370@7170 myself,master - 0 0 5 connected 1\n\
          {second} h2:7370@7170 master - 0 77 5 connected 2\n\
