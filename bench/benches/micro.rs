@@ -44,7 +44,9 @@ fn set(number: u64) -> Command {
 
 fn packed(first: u64, count: u64) -> CommandBatch {
     let mut packer = BatchBuilder::new();
-    (first..first + count).for_each(|number| packer.push(&set(number * STEP)));
+    for number in first..first + count {
+        packer.push(&set(number * STEP));
+    }
     packer.finish(1, 1)
 }
 
@@ -95,7 +97,9 @@ mod codec {
         let commands: Vec<Command> = (0..batch).map(set).collect();
         bencher.counter(ItemsCount::new(batch)).bench_local(|| {
             let mut packer = BatchBuilder::new();
-            commands.iter().for_each(|command| packer.push(command));
+            for command in commands.iter() {
+                packer.push(command);
+            }
             packer.finish(1, 1)
         });
     }

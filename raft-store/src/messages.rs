@@ -56,7 +56,9 @@ pub fn put_membership(out: &mut Out, membership: &Membership) {
 fn put_nodes(out: &mut Out, nodes: impl Iterator<Item = u64>) {
     let nodes: Vec<u64> = nodes.collect();
     put_varint(out, nodes.len() as u64);
-    nodes.into_iter().for_each(|node| put_u64(out, node));
+    for node in nodes {
+        put_u64(out, node);
+    }
 }
 
 /// Reads a membership.
@@ -120,7 +122,9 @@ pub fn put_append(out: &mut Out, request: &AppendEntriesRequest<TypeConfig>) {
     put_option(out, request.leader_commit.as_ref(), put_log_id);
     put_varint(out, request.entries.len() as u64);
     out.reserve(payload_bytes(request) + request.entries.len() * ENTRY_HEADER_BYTES_MAX);
-    request.entries.iter().for_each(|entry| put_entry(out, entry));
+    for entry in request.entries.iter() {
+        put_entry(out, entry);
+    }
 }
 
 /// Returns the total size in bytes of the command batches in an append-entries request.

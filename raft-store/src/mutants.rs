@@ -22,6 +22,8 @@ pub(crate) fn stored(config: Membership) -> Membership {
 /// Returns a copy of an entry without its proposal ids, which would make a second application harmless.
 pub(crate) fn untagged(entry: &CommandBatch) -> CommandBatch {
     let mut copy = BatchBuilder::new();
-    entry.commands().flatten().for_each(|command| copy.push(&command));
+    for command in entry.commands().flatten() {
+        copy.push(&command);
+    }
     copy.finish(entry.time_ms(), entry.wall_ms())
 }

@@ -126,7 +126,9 @@ impl CommandAddress {
             let is_skipped = position == self.position && is_skippable(self.group, &command);
             packer.push(&if is_skipped { no_op() } else { command });
         }
-        packed.proposals()?.into_iter().for_each(|proposal| packer.tag(proposal));
+        for proposal in packed.proposals()? {
+            packer.tag(proposal);
+        }
         *packed = packer.finish(packed.time_ms(), packed.wall_ms());
         Ok(())
     }

@@ -88,7 +88,9 @@ impl Protocol for Http {
         out.extend_from_slice(b" /v1/kv/default/");
         self.shape.push_key(number, out);
         out.extend_from_slice(head);
-        body.iter().for_each(|part| out.extend_from_slice(part));
+        for part in body.iter() {
+            out.extend_from_slice(part);
+        }
     }
 
     fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {

@@ -52,7 +52,9 @@ impl<P: Protocol> StreamConnection<P> {
 impl<P: Protocol> Connection for StreamConnection<P> {
     async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
         self.output.clear();
-        requests.iter().for_each(|request| self.protocol.encode(*request, &mut self.output));
+        for request in requests.iter() {
+            self.protocol.encode(*request, &mut self.output);
+        }
         let (reader, writer) = self.stream.split();
         tokio::try_join!(
             write(writer, &self.output),

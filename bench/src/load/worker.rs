@@ -104,7 +104,9 @@ impl<D: Driver> Worker<D> {
             self.connection = Some(connection?);
         }
         let sent = Instant::now();
-        batch.due.iter().for_each(|due| self.recorder.lock().sent(*due, sent));
+        for due in batch.due.iter() {
+            self.recorder.lock().sent(*due, sent);
+        }
         self.exchange(batch, true).await?;
         batch.queue_rmw_writes();
         if batch.requests.is_empty() { Ok(()) } else { self.exchange(batch, false).await }

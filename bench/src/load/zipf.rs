@@ -77,7 +77,9 @@ mod tests {
         let zipf = Zipf::new(items, theta);
         let mut random = SmallRng::seed_from_u64(1);
         let mut counts = vec![0_u32; items as usize];
-        (0..SAMPLES).for_each(|_| counts[zipf.sample(&mut random) as usize] += 1);
+        for _ in 0..SAMPLES {
+            counts[zipf.sample(&mut random) as usize] += 1;
+        }
         counts.into_iter().map(|count| f64::from(count) / f64::from(SAMPLES)).collect()
     }
 

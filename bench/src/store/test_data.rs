@@ -62,7 +62,9 @@ pub(crate) fn packed(
     std::iter::from_fn(move || {
         commands.peek()?;
         let mut packer = BatchBuilder::new();
-        commands.by_ref().take(batch as usize).for_each(|command| packer.push(&command));
+        for command in commands.by_ref().take(batch as usize) {
+            packer.push(&command);
+        }
         Some(packer.finish(time_ms, time_ms))
     })
 }

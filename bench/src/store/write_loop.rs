@@ -79,15 +79,17 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
             return Ok(None);
         }
         let mut packer = BatchBuilder::new();
-        due.clone().for_each(|k| packer.push(&(self.command)(k)));
+        for k in due.clone() {
+            packer.push(&(self.command)(k));
+        }
         let now_ms = self.now_ms();
         let entry = packer.finish(now_ms, now_ms);
         let apply = replica.commit(entry.clone()).await?;
         let done = Instant::now();
         record(&mut samples.applies, apply);
-        due.for_each(|k| {
+        for k in due {
             record(&mut samples.writes, done.saturating_duration_since(self.schedule.due_at(k)))
-        });
+        }
         self.last_entry = done;
         samples.end = done;
         Ok(Some(entry))

@@ -90,7 +90,9 @@ impl Server {
                 assert!(!commands.is_empty(), "write plan without commands");
                 let Replies { time_ms, replies } = self.apply(&commands);
                 let keys: BTreeSet<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
-                keys.iter().for_each(|key| self.assert_within_size_limit(key));
+                for key in keys.iter() {
+                    self.assert_within_size_limit(key);
+                }
                 self.written_keys.extend(keys);
                 shape.build(&context, replies.into_iter().map(|reply| Applied { reply, time_ms }).collect())
             }
@@ -148,7 +150,9 @@ impl Server {
     /// group.
     fn apply(&mut self, commands: &[Command]) -> Replies {
         let mut packer = BatchBuilder::new();
-        commands.iter().for_each(|command| packer.push(command));
+        for command in commands.iter() {
+            packer.push(command);
+        }
         let replies = self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms));
         replies.unwrap_or_else(|error| panic!("{commands:?} cannot be applied: {error}"))
     }

@@ -48,7 +48,9 @@ impl LastWrites {
     /// Records that these keys are about to be written.
     pub(crate) fn begin(&self, keys: &[Key]) {
         let mut all = self.lock();
-        keys.iter().for_each(|key| all.entry(key.clone()).or_default().unresolved += 1);
+        for key in keys.iter() {
+            all.entry(key.clone()).or_default().unresolved += 1;
+        }
     }
 
     /// Records the result of the write to each key.

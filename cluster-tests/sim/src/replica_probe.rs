@@ -31,7 +31,9 @@ impl Process {
     pub(crate) fn slots(&self, group: u32, keys: &[Key]) -> SlotSet {
         let looked_up = self.node().map(|node| node.served_keys(group, keys)).unwrap_or_default();
         let mut slots = SlotSet::none();
-        looked_up.iter().for_each(|key| slots.insert(key.slot()));
+        for key in looked_up.iter() {
+            slots.insert(key.slot());
+        }
         slots
     }
 

@@ -29,7 +29,9 @@ impl Inner {
         self.add(bytes.len() as u64);
         let chunks = bytes.chunks_exact(size_of::<u64>());
         let rest = number(chunks.remainder());
-        chunks.for_each(|chunk| self.add(number(chunk)));
+        for chunk in chunks {
+            self.add(number(chunk));
+        }
         self.add(rest);
     }
 }

@@ -126,7 +126,9 @@ fn multi<'a>(keys: &[&'a str]) -> Request<'a> {
 /// Sends commands at once. Fails if one of them does.
 async fn execute(connection: &mut Connection, request: &Request<'_>) -> anyhow::Result<()> {
     let mut bytes = Vec::new();
-    request.iter().for_each(|command| push_command(command, &mut bytes));
+    for command in request.iter() {
+        push_command(command, &mut bytes);
+    }
     connection.send(&bytes).await?;
     for command in request {
         let reply = connection.read_reply().await?;

@@ -147,7 +147,9 @@ pub(crate) fn free_unused() {
     let count = std::mem::take(&mut pool.count);
     drop(pool);
     // SAFETY: the pooled blocks are from `malloc`, and nothing else refers to them.
-    blocks[..count].iter().for_each(|block| unsafe { glibc::free(block.start) });
+    for block in blocks[..count].iter() {
+        unsafe { glibc::free(block.start) };
+    }
 }
 
 fn is_small(layout: Layout) -> bool {
@@ -311,7 +313,7 @@ mod tests {
                     unsafe { start.write_bytes(at as u8 + 1, bytes) };
                 }
             }
-            blocks.into_iter().flatten().for_each(|(start, layout)| unsafe { Allocator.dealloc(start, layout) });
+            for (start, layout) in blocks.into_iter().flatten() { unsafe { Allocator.dealloc(start, layout) }; }
         }
     }
 }

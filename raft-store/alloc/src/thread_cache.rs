@@ -88,7 +88,9 @@ impl FreeLists {
     }
 
     fn set_room(&self, bytes: usize) {
-        self.0.iter().enumerate().for_each(|(class, list)| list.room.set(bytes / bytes_of(class)));
+        for (class, list) in self.0.iter().enumerate() {
+            list.room.set(bytes / bytes_of(class));
+        }
     }
 
     fn clear(&self) {
@@ -167,17 +169,23 @@ mod tests {
     #[test]
     fn most_recently_freed_block_is_reused() {
         let blocks = [allocate(30), allocate(40), allocate(41)];
-        blocks.into_iter().zip([30, 40, 41]).for_each(|(start, bytes)| unsafe { free(start, bytes) });
+        for (start, bytes) in blocks.into_iter().zip([30, 40, 41]) {
+            unsafe { free(start, bytes) };
+        }
         let again = [allocate(25), allocate(25), allocate(56)];
         assert_eq!(again, [blocks[1], blocks[0], blocks[2]]);
-        again.into_iter().for_each(|start| unsafe { glibc::free(start) });
+        for start in again {
+            unsafe { glibc::free(start) };
+        }
     }
 
     #[test]
     fn thread_cache_is_bounded_and_can_be_freed() {
         free_cached();
         let blocks: Vec<_> = (0..100).map(|_| allocate(BYTES_MAX)).collect();
-        blocks.into_iter().for_each(|start| unsafe { free(start, BYTES_MAX) });
+        for start in blocks {
+            unsafe { free(start, BYTES_MAX) };
+        }
         assert_eq!(cached_bytes(), CACHED_BYTES_MAX / BYTES_MAX * BYTES_MAX);
         free_cached();
         assert_eq!(cached_bytes(), 0);

@@ -21,7 +21,9 @@ pub(crate) fn tag_of(slot: Slot) -> [u8; 2] {
     static TAGS: LazyLock<Box<[[u8; 2]]>> = LazyLock::new(|| {
         let mut tags = vec![[0; 2]; SLOTS.into()];
         let all = (0..=u16::MAX).map(u16::to_be_bytes);
-        all.filter(|tag| !tag.contains(&b'}')).for_each(|tag| tags[usize::from(crc16(&tag) % SLOTS)] = tag);
+        for tag in all.filter(|tag| !tag.contains(&b'}')) {
+            tags[usize::from(crc16(&tag) % SLOTS)] = tag;
+        }
         tags.into()
     });
     TAGS[usize::from(slot)]

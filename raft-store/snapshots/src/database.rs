@@ -245,11 +245,14 @@ mod tests {
         let dir = quorate_test_dir::tempdir().unwrap();
         let value = |n: u8| vec![n; 100_000];
         let mut database = Sled::open(dir.path()).unwrap();
-        (0..100).for_each(|n| database.insert(&[n], &value(n)).unwrap());
+        for n in 0..100 {
+            database.insert(&[n], &value(n)).unwrap();
+        }
         let check = |database: &Sled| {
             let all = || {
-                (0..=100)
-                    .for_each(|n| assert_eq!(database.get(&[n]).unwrap(), (n < 100).then(|| value(n).into())))
+                for n in 0..=100 {
+                    assert_eq!(database.get(&[n]).unwrap(), (n < 100).then(|| value(n).into()));
+                }
             };
             std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(all))));
         };
@@ -262,7 +265,9 @@ mod tests {
     fn databases_can_be_reopened_concurrently() {
         let open_often = || {
             let dir = quorate_test_dir::tempdir().unwrap();
-            (0..20).for_each(|_| drop(Sled::open(dir.path()).unwrap()));
+            for _ in 0..20 {
+                drop(Sled::open(dir.path()).unwrap());
+            }
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(open_often))));
     }

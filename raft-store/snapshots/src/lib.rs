@@ -143,7 +143,9 @@ impl SnapshotStore {
                     if state.volumes.len() >= SNAPSHOT_VOLUMES_OPEN {
                         volume.close_if_flushed()?;
                     }
-                    changes.into_iter().for_each(|change| state.recover_change(number, change));
+                    for change in changes {
+                        state.recover_change(number, change);
+                    }
                     state.volumes.insert(number, Arc::new(volume));
                 }
                 Err(error) if error.is_corruption() => {

@@ -118,7 +118,9 @@ impl Node {
     }
 
     fn poll_acks(&mut self) {
-        self.replicas.iter_mut().for_each(|replica| replica.model.log.poll_acks());
+        for replica in self.replicas.iter_mut() {
+            replica.model.log.poll_acks();
+        }
     }
 
     /// Returns the models, which outlive the node.

@@ -127,7 +127,9 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        committed.into_iter().for_each(|id| self.log.commit(self.group, entry_id(&id)));
+        for id in committed {
+            self.log.commit(self.group, entry_id(&id));
+        }
         Ok(())
     }
 

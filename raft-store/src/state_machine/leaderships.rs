@@ -32,7 +32,9 @@ impl Leaderships {
 
     /// Appends the encoding, which must end its message. It is empty if there are no leaderships.
     pub fn put(&self, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|entry| put_log_id(out, entry));
+        for entry in self.0.iter() {
+            put_log_id(out, entry);
+        }
     }
 
     /// Reads the rest of a message.
@@ -58,7 +60,9 @@ mod tests {
         let id = |index: u64| LogId { leader_id: LeaderId { term: index / 2, node_id: 1 }, index };
         let mut leaderships = Leaderships::default();
         let mut encoded = Vec::new();
-        (0..1000).for_each(|index| leaderships.record(id(index)));
+        for index in 0..1000 {
+            leaderships.record(id(index));
+        }
         assert!(leaderships.first_entries().eq((1000 - 2 * LEADERSHIPS_MAX as u64..1000).step_by(2).map(id)));
         leaderships.put(&mut encoded);
         assert_eq!(Leaderships::read(&mut Decoder::new(encoded.into())), Ok(leaderships));

@@ -99,9 +99,15 @@ impl GroupStateMachine {
             Ok((entries, map.take_dropped()))
         });
         free(replayed.await?);
-        members.into_iter().for_each(|members| self.membership = members);
-        all_ids.iter().for_each(|&id| self.leaderships.record(id));
-        all_ids.last().into_iter().for_each(|&last| self.publish(last, &self.map.read()));
+        for members in members {
+            self.membership = members;
+        }
+        for &id in all_ids.iter() {
+            self.leaderships.record(id);
+        }
+        for &last in all_ids.last() {
+            self.publish(last, &self.map.read());
+        }
         Ok(())
     }
 }

@@ -245,7 +245,9 @@ mod tests {
     #[test]
     fn parses_strtold_syntax() {
         let same = [".5", "+.5", "0.5", "00.50", "5e-1", "5E-01", "0.05e1", "50.e-2"];
-        same.iter().for_each(|text| assert_eq!(added(text, "0").as_deref(), Ok("0.5"), "{text}"));
+        for text in same.iter() {
+            assert_eq!(added(text, "0").as_deref(), Ok("0.5"), "{text}");
+        }
         for text in ["inf", "+inf", "-Infinity"] {
             assert_eq!(added("0", text), Err(Rejection::Overflow), "{text}");
         }

@@ -52,7 +52,9 @@ impl<'a> KeyRef<'a> {
     /// Copies the key, which is in `slot`. A long one is stored in `buffer`, which many keys share and which must be empty.
     pub(crate) fn to_key_in(self, slot: Slot, buffer: &mut BytesMut) -> Key {
         Key::copy_of(self.namespace, self.user_key, slot, |parts| {
-            parts.iter().for_each(|part| buffer.extend_from_slice(part));
+            for part in parts.iter() {
+                buffer.extend_from_slice(part);
+            }
             buffer.split().freeze()
         })
     }

@@ -83,7 +83,9 @@ fn redis(rng: &mut SplitMix, first: Key) -> Command {
 
 fn entry(rng: &mut SplitMix, time_ms: u64, sets: u64) -> CommandBatch {
     let mut packer = BatchBuilder::new();
-    (0..40).for_each(|_| packer.push(&command(rng, sets)));
+    for _ in 0..40 {
+        packer.push(&command(rng, sets));
+    }
     packer.finish(time_ms, 0)
 }
 

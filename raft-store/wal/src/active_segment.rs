@@ -104,7 +104,9 @@ mod tests {
         let mut head = head(ZeroFill::Skipped);
         head.write(&mut BULK.into()).unwrap();
         assert_eq!(content(&head), [(1, BULK.len()), (9, SIZE - BULK.len())]);
-        (0..2).for_each(|_| head.write(&mut vec![2; 8]).unwrap());
+        for _ in 0..2 {
+            head.write(&mut vec![2; 8]).unwrap();
+        }
         let left = ZERO_FILL_CHUNK - BULK.len() - 8;
         assert_eq!(content(&head)[1..], [(2, 16), (0, ZERO_FILL_CHUNK - 8), (9, left)]);
         head.write(&mut vec![3; ZERO_FILL_CHUNK]).unwrap();

@@ -226,7 +226,9 @@ mod tests {
     /// Returns the sum of the bytes of each segment.
     fn sums(freed: impl IntoIterator<Item = (u64, u64)>) -> BTreeMap<u64, u64> {
         let mut sums = BTreeMap::new();
-        freed.into_iter().for_each(|(segment, bytes)| *sums.entry(segment).or_default() += bytes);
+        for (segment, bytes) in freed {
+            *sums.entry(segment).or_default() += bytes;
+        }
         sums
     }
 

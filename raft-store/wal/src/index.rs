@@ -157,7 +157,9 @@ mod tests {
 
     fn index(effects: impl IntoIterator<Item = Effect>) -> Index {
         let mut index = Index::default();
-        effects.into_iter().for_each(|effect| index.apply(effect));
+        for effect in effects {
+            index.apply(effect);
+        }
         index
     }
 

@@ -199,7 +199,9 @@ impl WalState {
     /// `head`.
     pub(crate) fn apply_batch(&mut self, upto: Option<u64>, effects: Vec<Effect>, head: u64) -> Vec<Retired> {
         self.durable = upto.unwrap_or(self.durable);
-        effects.into_iter().for_each(|effect| self.index.apply(effect));
+        for effect in effects {
+            self.index.apply(effect);
+        }
         // Remove segments strictly oldest first. If a truncation record were removed before the entries it
         // truncates, they would reappear after a restart.
         let index = &self.index;

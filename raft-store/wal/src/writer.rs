@@ -224,7 +224,9 @@ impl Writer {
         let mut batch = self.begin(memory);
         let mut locked = memory.lock();
         let commits = locked.take_commits(operations);
-        commits.into_iter().chain(locked.new_markers(operations)).for_each(|effect| batch.push(effect));
+        for effect in commits.into_iter().chain(locked.new_markers(operations)) {
+            batch.push(effect);
+        }
         // Never defer the sync of a checkpoint or of relocated entries: old segments are removed right after
         // they are written.
         let deferred = locked.may_defer(operations)
@@ -250,7 +252,9 @@ impl Writer {
         let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
         drop(evicted);
-        retired.into_iter().for_each(|retired| self.source.retire(retired));
+        for retired in retired {
+            self.source.retire(retired);
+        }
         Ok(())
     }
 
@@ -310,15 +314,15 @@ impl Writer {
         let records_max = self.active.remaining_after(BATCH_HEADER_BYTES + ALIGN) / RECORD_BYTES_MAX;
         let mut locked = memory.lock();
         let markers: Vec<Effect> = locked.markers_after_sync().collect();
-        markers
-            .into_iter()
-            .chain(locked.take_all_commits())
-            .take(records_max)
-            .for_each(|effect| batch.push(effect));
+        for effect in markers.into_iter().chain(locked.take_all_commits()).take(records_max) {
+            batch.push(effect);
+        }
         drop(locked);
         let (effects, bytes, sync_ns) = self.commit(batch, false)?;
         let mut memory = memory.lock();
-        effects.into_iter().for_each(|effect| memory.index.apply(effect));
+        for effect in effects {
+            memory.index.apply(effect);
+        }
         memory.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
         let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
@@ -380,12 +384,9 @@ impl Writer {
         let mut batch = LogBatch::begin(self.active.segment_id.segment, self.active.offset, buffer);
         if self.active.is_fresh() {
             let memory = memory.lock();
-            memory
-                .index
-                .checkpoint()
-                .into_iter()
-                .chain(memory.markers_after_sync())
-                .for_each(|effect| batch.push(effect));
+            for effect in memory.index.checkpoint().into_iter().chain(memory.markers_after_sync()) {
+                batch.push(effect);
+            }
         }
         batch
     }

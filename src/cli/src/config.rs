@@ -135,7 +135,9 @@ pub(crate) fn invalid_config(detail: String) -> Failure {
 }
 
 pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Failure> {
-    environment_warnings().iter().for_each(|warning| warn(warning));
+    for warning in environment_warnings().iter() {
+        warn(warning);
+    }
     let redis = sources.redis()?;
     for warning in &redis.warnings {
         warn(warning);
@@ -150,7 +152,9 @@ pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Fail
 
 /// Also shows inconsistent settings, because the user needs them to fix the error.
 pub(crate) fn show_own(sources: &Sources, mut output: Output) -> Result<(), Failure> {
-    environment_warnings().iter().for_each(|warning| warn(warning));
+    for warning in environment_warnings().iter() {
+        warn(warning);
+    }
     Ok(output.line(&dump(output.format, &sources.read(&sources.redis()?)?.1))?)
 }
 

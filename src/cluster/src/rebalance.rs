@@ -573,7 +573,9 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
         let table = metadata.table();
         stuck.extend(metadata.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
     }
-    placement.groups.iter_mut().for_each(|(id, group)| group.is_stuck |= stuck.contains(id));
+    for (id, group) in placement.groups.iter_mut() {
+        group.is_stuck |= stuck.contains(id);
+    }
     if moves_slots { placement.repair() } else { placement.replica_move() }
 }
 

@@ -170,7 +170,9 @@ impl Reconciler {
     /// added.
     async fn change_meta_voters(&self, meta: &Group, metadata: &ClusterMetadata, mut placed: MetaGroup) {
         if !metadata.rebalances {
-            placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Suspect);
+            for node in placed.nodes.values_mut() {
+                node.trust = NodeTrust::Suspect;
+            }
         }
         let Some((change, reason)) = placed.next_change() else { return };
         // The local copy of the metadata may predate an operator's change, which this one would then undo.

@@ -140,7 +140,9 @@ impl Settings {
         }
         let changes_anything = |metadata: &mut ClusterMetadata| {
             let before = metadata.clone();
-            validated.iter().for_each(|change| change.apply(metadata));
+            for change in validated.iter() {
+                change.apply(metadata);
+            }
             *metadata != before
         };
         store.update(|metadata| Ok(MetadataChange::write_if(changes_anything(metadata), ()))).await?;

@@ -75,7 +75,9 @@ impl ClusterNode {
 impl ControlPlane {
     pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
         self.storage.drain();
-        self.tasks.lock().drain(..).for_each(|task| task.abort());
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
         self.node.detach_adapters();
         leave_groups_by(&self.storage, &self.admin, deadline).await?;
         timeout_at(deadline, self.storage.transport.shutdown()).await.map_err(|_| StopError::Connections)?;

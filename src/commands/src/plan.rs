@@ -142,7 +142,9 @@ impl Plan {
 
     pub(crate) fn with_part(mut self, part: ValuePart) -> Self {
         if let Self::Read { reads, .. } = &mut self {
-            reads.iter_mut().for_each(|read| read.1 = part.clone());
+            for read in reads.iter_mut() {
+                read.1 = part.clone();
+            }
         }
         self
     }

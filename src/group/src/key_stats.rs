@@ -150,8 +150,12 @@ mod tests {
         let stats = KeyStats::default();
         let key = Position::within(0, 0);
         assert_eq!(stats.accesses(key, 0), None);
-        (0..8).for_each(|_| stats.record_read(key, 10));
-        (0..2).for_each(|_| stats.record_write(key, 20));
+        for _ in 0..8 {
+            stats.record_read(key, 10);
+        }
+        for _ in 0..2 {
+            stats.record_write(key, 20);
+        }
         assert_eq!(stats.accesses(key, 59), Some(KeyAccesses { reads: 8, writes: 2, idle_s: 39 }));
         stats.record_read(key, 60);
         assert_eq!(stats.accesses(key, 60), Some(KeyAccesses { reads: 5, writes: 1, idle_s: 0 }));
@@ -162,9 +166,15 @@ mod tests {
     fn hot_keys_survive_a_scan_of_more_keys_than_fit() {
         let stats = KeyStats::default();
         let [hot, warm] = [1, 2].map(|slot| Position::within(slot, 0));
-        (0..9).for_each(|_| stats.record_write(hot, 1));
-        (0..3).for_each(|_| stats.record_read(warm, 1));
-        (0..2 * KEY_STATS_KEYS as u32).for_each(|hash| stats.record_read(Position::within(3, hash), 2));
+        for _ in 0..9 {
+            stats.record_write(hot, 1);
+        }
+        for _ in 0..3 {
+            stats.record_read(warm, 1);
+        }
+        for hash in 0..2 * KEY_STATS_KEYS as u32 {
+            stats.record_read(Position::within(3, hash), 2);
+        }
         let hottest: Vec<_> = stats.hottest(2, 3).into_iter().map(|(position, _)| position).collect();
         assert_eq!(hottest, [hot, warm]);
     }

@@ -147,7 +147,9 @@ pub async fn serve_with_grace_period(
             stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
         }
     }
-    close(listener).into_iter().for_each(|stream| admit(stream, &mut connections));
+    for stream in close(listener) {
+        admit(stream, &mut connections);
+    }
     stopping.send_replace(true);
     finish(connections, grace_period, PROTOCOL).await;
     Ok(())

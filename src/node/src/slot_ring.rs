@@ -98,7 +98,9 @@ impl SlotTable {
     /// Returns the balanced table for exactly these groups that moves the fewest slots.
     pub fn balanced_among(&self, groups: &BTreeSet<GroupId>) -> Self {
         let mut arcs = Arcs((0..SLOTS).map(|slot| self.group_of(slot)).collect());
-        arcs.0.iter_mut().for_each(|owner| *owner = owner.filter(|owner| groups.contains(owner)));
+        for owner in arcs.0.iter_mut() {
+            *owner = owner.filter(|owner| groups.contains(owner));
+        }
         let shares = self.shares(groups);
         for &(group, own, share) in &shares {
             arcs.transfer(Some(group), None, own.saturating_sub(share));

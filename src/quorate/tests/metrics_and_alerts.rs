@@ -51,7 +51,9 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
             found.extend(fields.get("expr").and_then(Value::as_str).map(ToOwned::to_owned));
-            fields.values().for_each(|field| expressions(field, found));
+            for field in fields.values() {
+                expressions(field, found);
+            }
         }
         Value::Array(items) => items.iter().for_each(|item| expressions(item, found)),
         _ => {}

@@ -157,7 +157,9 @@ impl Nodes {
         let keys = chunks.last_mut().unwrap();
         let last_id = keys.windows(16).position(|bytes| bytes == ((5_u128 << 64) | 1).to_be_bytes()).unwrap();
         keys[last_id + 7] = 1;
-        chunks.iter().for_each(|chunk| writer.put(chunk).unwrap());
+        for chunk in chunks.iter() {
+            writer.put(chunk).unwrap();
+        }
         assert!(store.commit(&writer.finish(snapshot.metadata().clone()).unwrap()).unwrap());
         let log = SharedLog::open(&self.data(node).join("log"), WalOptions::default()).unwrap();
         let last = snapshot.metadata().last.unwrap();

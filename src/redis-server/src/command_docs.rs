@@ -73,7 +73,9 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
             capitalize(group)
         );
         let every = specs.values().flat_map(|spec| [*spec].into_iter().chain(spec.subcommands));
-        every.for_each(|spec| text += &row(spec));
+        for spec in every {
+            text += &row(spec);
+        }
     }
     text += "\n## Unsupported commands\n\nThese return `ERR unknown command`, followed by the reason.\n\n| | Commands | Reason |\n|---|---|---|\n";
     for family in UNSUPPORTED {

@@ -143,7 +143,9 @@ impl ClusterConnection {
             part.indexes.clear();
         }
         let any = !redirected.is_empty();
-        redirected.into_iter().for_each(|(node, index, request)| self.assign(node, index, request));
+        for (node, index, request) in redirected {
+            self.assign(node, index, request);
+        }
         Ok(any)
     }
 }

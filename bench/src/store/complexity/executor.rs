@@ -175,7 +175,9 @@ impl Executor {
     /// Applies one log entry.
     pub(super) fn apply(&mut self, commands: &[Command]) -> Vec<Reply> {
         let mut batch = BatchBuilder::new();
-        commands.iter().for_each(|command| batch.push(command));
+        for command in commands.iter() {
+            batch.push(command);
+        }
         self.map.apply(&batch.finish(TIME_MS, WALL_MS)).unwrap().replies
     }
 

@@ -71,7 +71,9 @@ impl Reader {
             }
         }
         let end_ns = history.iter().map(|op| op.return_ns.max(op.call_ns)).max().unwrap_or_default();
-        running.values().for_each(|left| history[*left].return_ns = end_ns);
+        for left in running.values() {
+            history[*left].return_ns = end_ns;
+        }
         Ok(history)
     }
 

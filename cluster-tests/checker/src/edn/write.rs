@@ -37,7 +37,9 @@ fn map(op: &Operation, index: usize, returned: bool) -> Value {
         pairs.add("client", int(op.client));
         pairs.add("node", int(op.node));
         pairs.add("connection", int(op.connection));
-        extra.into_iter().for_each(|(name, value)| pairs.add(name, value));
+        for (name, value) in extra {
+            pairs.add(name, value);
+        }
     }
     Value::Map(pairs.0)
 }

@@ -24,7 +24,9 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
         }
     }
     if let Some(elements) = Elements::of(operations) {
-        reads.iter().for_each(|(value, read)| elements.check(value, read, report));
+        for (value, read) in reads.iter() {
+            elements.check(value, read, report);
+        }
     }
 }
 

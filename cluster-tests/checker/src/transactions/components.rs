@@ -20,7 +20,9 @@ pub(super) fn components(graph: &Graph) -> Vec<Vec<usize>> {
         count: 0,
         found: Vec::new(),
     };
-    (0..nodes).for_each(|node| tarjan.visit(node));
+    for node in 0..nodes {
+        tarjan.visit(node);
+    }
     tarjan.found
 }
 
@@ -81,7 +83,9 @@ impl Tarjan<'_> {
         }
         let first = self.stack.iter().rposition(|open| *open == node).unwrap_or_default();
         let component = self.stack.split_off(first);
-        component.iter().for_each(|node| self.on_stack[*node] = false);
+        for node in component.iter() {
+            self.on_stack[*node] = false;
+        }
         if component.len() > 1 {
             self.found.push(component);
         }

@@ -42,7 +42,9 @@ pub(super) fn cycles(graph: &Graph) -> Vec<FoundCycle> {
         let length = worst.len();
         let short = short_cycle(&component, false).filter(|short| short.len() < length);
         let mut steps = short.unwrap_or(worst);
-        steps.iter_mut().for_each(|step| step.transaction = nodes[step.transaction]);
+        for step in steps.iter_mut() {
+            step.transaction = nodes[step.transaction];
+        }
         FoundCycle { kind, length, steps }
     };
     components(graph).into_iter().map(of_component).collect()
@@ -98,7 +100,9 @@ fn short_cycle(graph: &Graph, single_rw: bool) -> Option<Vec<CycleStep>> {
     all.into_iter().find_map(|nodes| {
         let subgraph = graph.subgraph(&nodes, &mut index_map);
         let mut cycle = short_cycle_within(&subgraph, single_rw)?;
-        cycle.iter_mut().for_each(|step| step.transaction = nodes[step.transaction]);
+        for step in cycle.iter_mut() {
+            step.transaction = nodes[step.transaction];
+        }
         Some(cycle)
     })
 }

@@ -63,14 +63,20 @@ impl Dependencies {
         let is_after = |one: &usize| after.binary_search(one).is_ok();
         let (both, before): (Vec<usize>, Vec<usize>) = before.iter().partition(|one| is_after(one));
         for &one in both.iter().take(2) {
-            after.iter().for_each(|&other| self.add(one, relation, other, list));
+            for &other in after.iter() {
+                self.add(one, relation, other, list);
+            }
         }
         if before.is_empty() || after.is_empty() {
             return;
         }
         let junction = self.junction();
-        before.iter().for_each(|&one| self.add(one, relation, junction, list));
-        after.iter().for_each(|&one| self.add(junction, Relation::FromJunction, one, list));
+        for &one in before.iter() {
+            self.add(one, relation, junction, list);
+        }
+        for &one in after.iter() {
+            self.add(junction, Relation::FromJunction, one, list);
+        }
     }
 
     pub(super) fn build(self) -> Graph {
@@ -92,7 +98,9 @@ impl Graph {
         edges.sort_unstable();
         edges.dedup_by_key(|edge| (edge.from, edge.relation, edge.to));
         let mut offsets = vec![0; nodes + 1];
-        edges.iter().for_each(|edge| offsets[edge.from as usize + 1] += 1);
+        for edge in edges.iter() {
+            offsets[edge.from as usize + 1] += 1;
+        }
         for node in 0..nodes {
             offsets[node + 1] += offsets[node];
         }
@@ -122,7 +130,9 @@ impl Graph {
     /// Returns the subgraph induced by `nodes`, renumbered by index in `nodes`. `index_map` is scratch space
     /// with one element per node of this graph; its contents do not matter.
     pub(super) fn subgraph(&self, nodes: &[usize], index_map: &mut [u32]) -> Self {
-        nodes.iter().zip(0..).for_each(|(&node, index)| index_map[node] = index);
+        for (&node, index) in nodes.iter().zip(0..) {
+            index_map[node] = index;
+        }
         let index_of = |node: u32| {
             let index = index_map[node as usize];
             (nodes.get(index as usize) == Some(&(node as usize))).then_some(index)

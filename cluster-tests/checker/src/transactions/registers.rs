@@ -34,7 +34,9 @@ pub fn check(history: &[Transaction]) -> TxnVerdict {
     for (key, register) in &registers {
         anomalies.extend(register.invalid_reads(key, history));
         let written = |value: &Option<u64>| Some(register.writes.get(&(*value)?)?.0);
-        register.reads.keys().filter_map(written).for_each(|writer| committed[writer] = true);
+        for writer in register.reads.keys().filter_map(written) {
+            committed[writer] = true;
+        }
     }
     let mut graph = Dependencies::new(history.len());
     for (number, register) in registers.values().enumerate() {
@@ -122,7 +124,9 @@ impl RegisterHistory {
             };
             graph.add_all(&readers, Relation::ReadWrite, &next, number);
             if let Some((writer, _)) = value.and_then(|value| self.writes.get(&value)) {
-                readers.iter().for_each(|&reader| graph.add(*writer, Relation::WriteRead, reader, number));
+                for &reader in readers.iter() {
+                    graph.add(*writer, Relation::WriteRead, reader, number);
+                }
             }
         }
     }

@@ -335,6 +335,8 @@ impl Drop for Cluster {
         }
         // Kill all processes before unmounting any disk: a process with its own mount namespace also keeps
         // the other nodes' disks mounted.
-        self.nodes.values_mut().for_each(|node| node.process = None);
+        for node in self.nodes.values_mut() {
+            node.process = None;
+        }
     }
 }

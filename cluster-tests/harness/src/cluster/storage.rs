@@ -30,7 +30,9 @@ impl Cluster {
         }
         ids.iter().try_for_each(|&id| self.kill(id))?;
         if let Some(how) = power {
-            self.disks(ids)?.into_iter().for_each(|disk| disk.power_on(how));
+            for disk in self.disks(ids)? {
+                disk.power_on(how);
+            }
             ids.iter().try_for_each(|&id| self.boot(id))?;
         }
         Ok(())

@@ -87,7 +87,9 @@ impl Names {
     }
 
     fn persist(&mut self, count: usize) {
-        self.pending.drain(..count).for_each(|(_, change)| apply(&mut self.durable, &change));
+        for (_, change) in self.pending.drain(..count) {
+            apply(&mut self.durable, &change);
+        }
     }
 }
 

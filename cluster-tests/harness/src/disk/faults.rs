@@ -56,7 +56,9 @@ impl Faults {
             }
             (0, Some(0)) => Ok(()),
             (0, times) => {
-                times.iter_mut().for_each(|times| *times -= 1);
+                for times in times.iter_mut() {
+                    *times -= 1;
+                }
                 Err(Errno::IO)
             }
         }

@@ -91,7 +91,9 @@ impl Content {
 
     /// Fails a sync: data written before `ticket` never becomes durable unless it is written again.
     pub(super) fn fail_sync(&mut self, ticket: u64) {
-        self.layers.iter_mut().filter(|layer| layer.number < ticket).for_each(|layer| layer.lost = true);
+        for layer in self.layers.iter_mut().filter(|layer| layer.number < ticket) {
+            layer.lost = true;
+        }
     }
 
     /// Returns the size of the sectors whose current contents are not durable.

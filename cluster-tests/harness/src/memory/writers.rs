@@ -60,7 +60,9 @@ impl Writers {
         for client in self.clients {
             let own = client.await?;
             (all.values, all.bytes) = (all.values + own.values, all.bytes + own.bytes);
-            own.errors.into_iter().for_each(|(why, times)| *all.errors.entry(why).or_default() += times);
+            for (why, times) in own.errors {
+                *all.errors.entry(why).or_default() += times;
+            }
         }
         Ok(all)
     }

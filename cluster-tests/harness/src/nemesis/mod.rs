@@ -90,7 +90,9 @@ pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Resu
     let started = Instant::now();
     let results = ResultLog::open(options.resume.as_deref(), options.seed)?;
     let mut totals = Totals::default();
-    results.earlier().iter().for_each(|entry| totals.add(entry));
+    for entry in results.earlier().iter() {
+        totals.add(entry);
+    }
     let first = results.next_round();
     let mut failed = 0;
     for round in first.. {

@@ -267,7 +267,9 @@ async fn check_history(
     (entry.operations, entry.failed, entry.unknown) =
         (history.len(), of(Outcome::Fail), of(Outcome::Unknown));
     if moves_slots {
-        history.iter_mut().for_each(|operation| operation.time_ms = None);
+        for operation in history.iter_mut() {
+            operation.time_ms = None;
+        }
     }
     let faults = report::fault_log::read(&cluster.dir().join(fault_log::FILE))?;
     let checking = tokio::task::spawn_blocking(move || {

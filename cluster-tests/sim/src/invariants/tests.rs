@@ -12,7 +12,9 @@ fn id(term: u64, node: u64, index: u64) -> LogId {
 
 fn slots(slots: &[u16]) -> SlotSet {
     let mut set = SlotSet::none();
-    slots.iter().for_each(|&slot| set.insert(slot));
+    for &slot in slots.iter() {
+        set.insert(slot);
+    }
     set
 }
 
@@ -52,7 +54,9 @@ fn leader() -> Replica {
 fn violated(seen: &[Replica]) -> Option<&'static str> {
     let mut invariants = Invariants::default();
     let (last, before) = seen.split_last().expect("there is at least one observation");
-    before.iter().for_each(|replica| invariants.observe(replica).expect("earlier observations are valid"));
+    for replica in before.iter() {
+        invariants.observe(replica).expect("earlier observations are valid");
+    }
     let seen = invariants.observe(last).and_then(|()| invariants.compare());
     seen.err().map(|(name, _)| name)
 }

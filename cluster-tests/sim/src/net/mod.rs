@@ -159,7 +159,9 @@ impl SimNetwork {
         let mut state = self.lock();
         let at_ns = state.now_ns + within_ns;
         let pipes = state.connections.values_mut().flatten();
-        pipes.filter(|pipe| (pipe.from, pipe.to) == (from, to)).for_each(|pipe| pipe.drain_by(at_ns));
+        for pipe in pipes.filter(|pipe| (pipe.from, pipe.to) == (from, to)) {
+            pipe.drain_by(at_ns);
+        }
     }
 
     /// Gives links between the first machines a further latency, which outlasts faults: either `max_ns` to one link, so

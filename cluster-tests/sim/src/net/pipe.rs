@@ -98,7 +98,9 @@ impl Pipe {
     /// Makes the segments in flight arrive by `at_ns`, in their order.
     pub(super) fn drain_by(&mut self, at_ns: u64) {
         self.line_free_ns = self.line_free_ns.min(at_ns);
-        self.in_flight.iter_mut().for_each(|(arrives_ns, _)| *arrives_ns = at_ns.min(*arrives_ns));
+        for (arrives_ns, _) in self.in_flight.iter_mut() {
+            *arrives_ns = at_ns.min(*arrives_ns);
+        }
     }
 
     /// The next segment that has arrived by `now_ns`.

@@ -132,7 +132,9 @@ impl Store {
             Command::MSetNx(keys, value) => {
                 let are_missing = keys.iter().all(|key| entries[*key].string.is_none());
                 if are_missing {
-                    keys.iter().for_each(|key| entries[*key] = Entry::of(value));
+                    for key in keys.iter() {
+                        entries[*key] = Entry::of(value);
+                    }
                 }
                 return Value::Integer(are_missing.into());
             }

@@ -91,7 +91,9 @@ impl Cluster {
         let is_due =
             |request: &TxnRequest| request.at_ns <= self.now_ns && !self.unreachable.contains(&request.node);
         let (due, mut later): (Vec<TxnRequest>, Vec<TxnRequest>) = requests.into_iter().partition(is_due);
-        due.into_iter().for_each(|request| self.deliver_transaction(request));
+        for request in due {
+            self.deliver_transaction(request);
+        }
         for client in &mut clients {
             if self.clients_active && client.is_due(self.now_ns) {
                 later.push(client.call(self.stamp(), &nodes));

@@ -154,7 +154,9 @@ fn only_corrupt_volumes_are_quarantined() {
     let TestBackend::Dir(dir) = &backend else { unreachable!() };
     for round in 1..=2 {
         let store = backend.open();
-        (1..=3).for_each(|group| drop(write_current(&store, group, round, &[&large(), b"x"])));
+        for group in 1..=3 {
+            drop(write_current(&store, group, round, &[&large(), b"x"]));
+        }
         let corrupt = [1, 2].map(|group| current(&store, group).volume.as_ref().unwrap().number());
         assert!(matches!(backend.try_open(), Err(SnapshotError::InUse(_))));
         drop(store);
@@ -210,7 +212,9 @@ fn corruption_in_superseded_snapshots_is_harmless() {
 fn real_database_survives_a_corrupt_leaf() {
     let backend = TestBackend::dir();
     let store = backend.open();
-    (2..5).for_each(|group| drop(write_current(&store, group, 10, &[b"a", b"b", b"c"])));
+    for group in 2..5 {
+        drop(write_current(&store, group, 10, &[b"a", b"b", b"c"]));
+    }
     write_current(&store, 1, 10, &[b"0", b"1", b"2", b"3", b"4", b"5", &noise(300_000)]);
     drop(store);
     let TestBackend::Dir(dir) = &backend else { unreachable!() };
@@ -237,6 +241,8 @@ fn corrupt_a_chunk(dir: &TempDir) {
     let large = large.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
     let mut bytes = fs::read(large).unwrap();
     // Flip a bit in every page, since the chunk may be in any slot.
-    bytes.iter_mut().step_by(4096).for_each(|byte| *byte ^= 1);
+    for byte in bytes.iter_mut().step_by(4096) {
+        *byte ^= 1;
+    }
     fs::write(large, bytes).unwrap();
 }

@@ -10,7 +10,9 @@ fn snapshot_larger_than_resident_limit_round_trips() {
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
     let count = SnapshotLimits::AMPLE.write_cache_bytes / SNAPSHOT_CHUNK_BYTES + 8;
     let mut writer = store.begin(1).unwrap();
-    (0..count).for_each(|_| writer.put(&chunk).unwrap());
+    for _ in 0..count {
+        writer.put(&chunk).unwrap();
+    }
     let snapshot = writer.finish(meta_at(1)).unwrap();
     assert!(store.commit(&snapshot).unwrap());
     assert!(chunks(&snapshot).iter().all(|read| *read == chunk));

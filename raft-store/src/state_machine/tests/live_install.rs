@@ -22,7 +22,9 @@ pub(super) async fn replica(store: &SnapshotStore, last: u64) -> GroupStateMachi
 pub(super) async fn receive_snapshot(leader: &mut GroupStateMachine, to: &SnapshotStore) -> StoredSnapshot {
     let snapshot = build(leader).await.snapshot;
     let mut writer = to.begin(GROUP).unwrap();
-    (0..snapshot.chunks()).for_each(|at| writer.put_raw(&snapshot.read_raw(at).unwrap()).unwrap());
+    for at in 0..snapshot.chunks() {
+        writer.put_raw(&snapshot.read_raw(at).unwrap()).unwrap();
+    }
     writer.finish(snapshot.metadata().clone()).unwrap()
 }
 

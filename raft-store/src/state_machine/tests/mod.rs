@@ -263,7 +263,9 @@ async fn apply_yields_after_each_slow_entry() {
     let long = |index| {
         let mut packer = BatchBuilder::new();
         let delete = Delete { key: key(1), condition: Condition::None };
-        (0..LONG_ENTRY_COMMANDS).for_each(|_| packer.push(&Command::Delete(delete.clone())));
+        for _ in 0..LONG_ENTRY_COMMANDS {
+            packer.push(&Command::Delete(delete.clone()));
+        }
         RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
     };
     let mut yields = 0;

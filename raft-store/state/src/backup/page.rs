@@ -160,7 +160,9 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
         out.push(UNCHANGED);
         put_varint(out, slot.into());
         put_varint(out, versions.len() as u64);
-        versions.drain(..).for_each(|version| put_varint(out, version));
+        for version in versions.drain(..) {
+            put_varint(out, version);
+        }
     }
 }
 

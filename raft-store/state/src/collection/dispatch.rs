@@ -379,7 +379,9 @@ impl CollectionCall {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.command.name.as_bytes());
         put_varint(out, self.arguments.len() as u64);
-        self.arguments.iter().for_each(|argument| put_bytes(out, argument));
+        for argument in self.arguments.iter() {
+            put_bytes(out, argument);
+        }
     }
 
     pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {

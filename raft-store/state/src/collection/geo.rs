@@ -388,7 +388,9 @@ impl GeoQuery {
             None => {}
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
-        found.iter_mut().for_each(|point| point.distance /= unit);
+        for point in found.iter_mut() {
+            point.distance /= unit;
+        }
         found
     }
 

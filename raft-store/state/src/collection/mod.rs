@@ -247,7 +247,9 @@ impl Collection {
         };
         out.push(tag | if is_hashed { IS_HASHED } else { 0 });
         out.extend_from_slice(&self.header());
-        self.lists().for_each(|items| items.encode(out));
+        for items in self.lists() {
+            items.encode(out);
+        }
     }
 
     pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {

@@ -247,7 +247,9 @@ impl PagedList {
         let after = &old[start + item_offset(&old[start..], removed)..];
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
-        added.iter().for_each(|item| put_bytes(&mut bytes, item));
+        for item in added.iter() {
+            put_bytes(&mut bytes, item);
+        }
         // Pushes at one end usually continue there, so split around the new items and leave the full page
         // intact.
         let split_points = is_at_an_end.then_some(start..bytes.len());
@@ -304,7 +306,9 @@ impl PagedList {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.count as u64);
         put_varint(out, self.bytes as u64);
-        self.runs.iter().flat_map(|run| run.pages.iter()).for_each(|page| out.extend_from_slice(&page.bytes));
+        for page in self.runs.iter().flat_map(|run| run.pages.iter()) {
+            out.extend_from_slice(&page.bytes);
+        }
     }
 
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {

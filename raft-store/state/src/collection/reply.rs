@@ -158,7 +158,9 @@ impl CollectionReply {
 fn put_all(out: &mut Vec<u8>, tag: u8, elements: &[CollectionReply]) {
     out.push(tag);
     put_varint(out, elements.len() as u64);
-    elements.iter().for_each(|element| element.put(out));
+    for element in elements.iter() {
+        element.put(out);
+    }
 }
 
 fn put_pairs(out: &mut Vec<u8>, tag: u8, pairs: &[(CollectionReply, CollectionReply)]) {

@@ -537,6 +537,8 @@ pub(crate) fn lookup() -> impl Strategy<Value = Lookup> {
 /// Returns a batch of these commands.
 pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> CommandBatch {
     let mut packer = BatchBuilder::new();
-    commands.iter().for_each(|command| packer.push(command));
+    for command in commands.iter() {
+        packer.push(command);
+    }
     packer.finish(time_ms, wall_ms)
 }

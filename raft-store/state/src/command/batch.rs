@@ -145,7 +145,9 @@ impl Iterator for Commands {
 pub fn encode_commands<'a>(commands: impl IntoIterator<Item = &'a Command, IntoIter: Clone>) -> Bytes {
     let commands = commands.into_iter();
     let mut out = Vec::with_capacity(commands.clone().map(estimated_len).sum());
-    commands.for_each(|command| command.put(&mut out));
+    for command in commands {
+        command.put(&mut out);
+    }
     out.into()
 }
 

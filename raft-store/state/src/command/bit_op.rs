@@ -88,7 +88,9 @@ impl CommandKind for BitOp {
             }
         }
         if self.operator == BitOperator::Not {
-            result.iter_mut().for_each(|byte| *byte = !*byte);
+            for byte in result.iter_mut() {
+                *byte = !*byte;
+            }
         }
         Set { key, value: result.into(), content: Content::Octets, expiry: Expiry::Default, condition }
             .apply(map)

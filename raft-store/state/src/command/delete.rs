@@ -58,7 +58,9 @@ impl CommandKind for Evict {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        self.victims.iter().for_each(|victim| map.evict(*victim));
+        for victim in self.victims.iter() {
+            map.evict(*victim);
+        }
         Ok(Reply::Done)
     }
 }

@@ -246,9 +246,17 @@ impl Command {
     /// Visits [`Self::keys`]. It is for the request path, where that iterator would take three times as long.
     #[inline]
     pub fn for_each_key(&self, mut visit: impl FnMut(&Key)) {
-        self.own_keys().for_each(|(key, _)| visit(key));
-        self.compared().iter().for_each(|(key, _)| visit(key));
-        self.nested().for_each(|nested| nested.own_keys().for_each(|(key, _)| visit(key)));
+        for (key, _) in self.own_keys() {
+            visit(key);
+        }
+        for (key, _) in self.compared().iter() {
+            visit(key);
+        }
+        for nested in self.nested() {
+            for (key, _) in nested.own_keys() {
+                visit(key);
+            }
+        }
     }
 
     /// Returns every key of the command. The group must own them all. A key may appear more than once. A

@@ -77,7 +77,9 @@ impl CommandKind for ReadGroup {
 impl CommandCodec for ReadGroup {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.streams.len() as u64);
-        self.streams.iter().for_each(|stream| stream.put(out));
+        for stream in self.streams.iter() {
+            stream.put(out);
+        }
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {

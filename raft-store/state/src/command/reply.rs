@@ -247,7 +247,9 @@ pub fn reply(input: &mut Decoder) -> Result<Reply, DecodeError> {
 
 fn put_all(out: &mut Vec<u8>, replies: &[Reply]) {
     put_varint(out, replies.len() as u64);
-    replies.iter().for_each(|reply| put_reply(out, reply));
+    for reply in replies.iter() {
+        put_reply(out, reply);
+    }
 }
 
 fn all(input: &mut Decoder) -> Result<Vec<Reply>, DecodeError> {

@@ -124,8 +124,12 @@ impl ExpiryIndex {
         after: Option<u64>,
     ) {
         if before != after {
-            before.into_iter().for_each(|deadline| self.remove(ExpiryItem::new(deadline, slot, hash)));
-            after.into_iter().for_each(|deadline| self.insert(ExpiryItem::new(deadline, slot, hash)));
+            for deadline in before {
+                self.remove(ExpiryItem::new(deadline, slot, hash));
+            }
+            for deadline in after {
+                self.insert(ExpiryItem::new(deadline, slot, hash));
+            }
         }
     }
 
@@ -159,7 +163,9 @@ impl ExpiryIndex {
     /// would move all later runs each time.
     pub(crate) fn retain(&mut self, keep: impl Fn(ExpiryItem) -> bool) {
         for run in std::mem::take(self).runs {
-            run.items.into_iter().filter(|item| keep(*item)).for_each(|item| self.push(item));
+            for item in run.items.into_iter().filter(|item| keep(*item)) {
+                self.push(item);
+            }
         }
     }
 
@@ -236,9 +242,13 @@ fn sort_by_deadline(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
     for shift in (0..u64::BITS).step_by(DIGIT_BITS as usize).take_while(|shift| (last - first) >> shift > 0) {
         let digit = |item: &ExpiryItem| ((item.deadline_ms() - first) >> shift) as usize % (1 << DIGIT_BITS);
         let mut offsets = [0; 1 << DIGIT_BITS];
-        items.iter().for_each(|item| offsets[digit(item)] += 1);
+        for item in items.iter() {
+            offsets[digit(item)] += 1;
+        }
         let mut next = 0;
-        offsets.iter_mut().for_each(|offset| next += std::mem::replace(offset, next));
+        for offset in offsets.iter_mut() {
+            next += std::mem::replace(offset, next);
+        }
         for item in &items {
             let offset = &mut offsets[digit(item)];
             sorted[*offset] = *item;

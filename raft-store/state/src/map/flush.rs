@@ -31,7 +31,9 @@ pub(crate) fn flush(
     keyspace.next_version();
     let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
     keyspace.drop_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
-    shared.into_iter().for_each(|slot| flush_shared(slot, namespace, keyspace, txns));
+    for slot in shared {
+        flush_shared(slot, namespace, keyspace, txns);
+    }
     keyspace.record_bulk_change(ChangeKind::Flushed(namespace, slots.clone()), keyspace.version());
 }
 

@@ -126,7 +126,9 @@ impl InvalidationTable {
             known.push(SlotInvalidations { slots: slots.clone(), namespaces: BTreeMap::new() });
             known.len() - 1
         });
-        all.iter().for_each(|(invalidation, version)| known[index].add(invalidation, *version));
+        for (invalidation, version) in all.iter() {
+            known[index].add(invalidation, *version);
+        }
     }
 
     /// Returns the version of the last invalidation that covers a key with these tags, or 0.

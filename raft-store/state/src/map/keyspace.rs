@@ -455,7 +455,9 @@ impl Keyspace {
     /// Drops the entries of these slots, none of which is newer than `version`. Their memory is kept for
     /// [`Self::take_dropped`].
     pub(super) fn drop_slots(&mut self, slots: &SlotSet, version: u64) {
-        slots.iter().for_each(|slot| self.slots.record_tombstone(slot, version));
+        for slot in slots.iter() {
+            self.slots.record_tombstone(slot, version);
+        }
         self.discard(slots);
     }
 

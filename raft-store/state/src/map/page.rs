@@ -312,7 +312,9 @@ impl PageBuilder {
         if self.directory.is_empty() {
             self.first = hash;
         }
-        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        for part in parts.iter() {
+            self.bytes.extend_from_slice(part);
+        }
         let end = (self.bytes.len() - HEAD_BYTES_MAX) as u16;
         self.directory.push((tag_of(hash).to_le_bytes(), end.to_le_bytes()));
     }

@@ -79,7 +79,9 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
         ValuePart::DryRun(calls) => {
             out.push(5);
             put_varint(out, calls.len() as u64);
-            calls.iter().for_each(|call| call.encode(out));
+            for call in calls.iter() {
+                call.encode(out);
+            }
         }
     }
 }

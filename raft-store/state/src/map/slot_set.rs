@@ -112,7 +112,9 @@ impl<'de> Deserialize<'de> for SlotSet {
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
         let mut words = [0; WORDS];
-        slots.into_iter().for_each(|slot| words[usize::from(slot) / 64] |= 1 << (slot % 64));
+        for slot in slots {
+            words[usize::from(slot) / 64] |= 1 << (slot % 64);
+        }
         Self(Arc::new(words))
     }
 }
@@ -139,7 +141,9 @@ impl std::fmt::Debug for SlotSet {
 
 /// Appends a slot set: its bitmap, which always takes 2 KiB.
 pub fn put_slot_set(out: &mut Vec<u8>, slots: &SlotSet) {
-    slots.0.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+    for word in slots.0.iter() {
+        out.extend_from_slice(&word.to_le_bytes());
+    }
 }
 
 /// Reads a slot set.

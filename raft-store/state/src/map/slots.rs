@@ -104,7 +104,9 @@ impl Slots {
         let size = entry.summary(bytes);
         self.totals.usage.add(namespace, size);
         let old = self.table_cell(slot).as_mut().and_then(|table| Arc::make_mut(table).put(entry, bytes));
-        old.into_iter().for_each(|old| self.totals.usage.remove(namespace, old));
+        for old in old {
+            self.totals.usage.remove(namespace, old);
+        }
         old
     }
 
@@ -114,7 +116,9 @@ impl Slots {
         let table = Arc::make_mut(self.table_cell(slot).as_mut()?);
         let old = table.remove(hash, key);
         let is_empty = table.key_count() == 0;
-        old.into_iter().for_each(|old| self.totals.usage.remove(key.namespace, old));
+        for old in old {
+            self.totals.usage.remove(key.namespace, old);
+        }
         if is_empty {
             drop(self.take(slot));
         }
@@ -180,7 +184,9 @@ impl Slots {
                 continue;
             }
             let pages = joined.pages.iter_mut().zip(part.pages);
-            pages.filter(|(_, theirs)| theirs.is_some()).for_each(|(page, theirs)| *page = theirs);
+            for (page, theirs) in pages.filter(|(_, theirs)| theirs.is_some()) {
+                *page = theirs;
+            }
         }
         joined
     }

@@ -84,11 +84,11 @@ proptest! {
     #[test]
     fn snapshot_plus_log_tail_equals_full_log(before in entries(), after in entries()) {
         let mut map = TtlMap::owning_all();
-        before.iter().for_each(|entry| drop(map.apply(entry).unwrap()));
+        for entry in before.iter() { drop(map.apply(entry).unwrap()); }
         let frozen = map.freeze();
         let digest = map.digest();
         let early: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
-        after.iter().for_each(|entry| drop(map.apply(entry).unwrap()));
+        for entry in after.iter() { drop(map.apply(entry).unwrap()); }
         prop_assert_eq!(frozen.clone().digest(), digest);
         prop_assert!(ChunkWriter::new(frozen.clone()).eq(early), "a snapshot shows the moment of the freeze");
         for mut other in [TtlMap::from_frozen(frozen.clone()), restored(&TtlMap::from_frozen(frozen))] {

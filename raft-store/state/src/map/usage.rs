@@ -125,12 +125,16 @@ impl UsageByNamespace {
 
     pub(super) fn add_all(&mut self, other: &Self) {
         self.expiring_hashes += other.expiring_hashes;
-        other.iter().for_each(|(namespace, count)| self.add_count(namespace, count));
+        for (namespace, count) in other.iter() {
+            self.add_count(namespace, count);
+        }
     }
 
     pub(super) fn subtract_all(&mut self, other: &Self) {
         self.expiring_hashes -= other.expiring_hashes;
-        other.iter().for_each(|(namespace, count)| self.subtract_count(namespace, count));
+        for (namespace, count) in other.iter() {
+            self.subtract_count(namespace, count);
+        }
     }
 
     fn add_count(&mut self, namespace: NamespaceId, more: Usage) {
@@ -200,7 +204,9 @@ mod tests {
             (namespace, EntrySummary { deadline, field_deadline: None, bytes: 10, is_lock: namespace == 7 })
         });
         let mut usage = UsageByNamespace::default();
-        entries.into_iter().for_each(|(namespace, size)| usage.add(namespace, size));
+        for (namespace, size) in entries {
+            usage.add(namespace, size);
+        }
         let count = |keys, lock_bytes, expiring, deadlines_ms| Usage {
             keys,
             bytes: 10 * keys,
@@ -214,7 +220,9 @@ mod tests {
         twice.add_all(&usage);
         twice.subtract_all(&usage);
         assert_eq!(twice, usage);
-        entries.into_iter().for_each(|(namespace, old)| usage.remove(namespace, old));
+        for (namespace, old) in entries {
+            usage.remove(namespace, old);
+        }
         assert_eq!(usage, UsageByNamespace::default());
     }
 }

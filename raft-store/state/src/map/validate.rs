@@ -25,7 +25,9 @@ impl TtlMap {
         let stamps = || entries().map(|(_, found)| found.record.stamp);
         let bytes: u64 = tables.iter().map(|(_, table)| table.bytes() + SLOT_OVERHEAD_BYTES).sum();
         let mut usage = UsageByNamespace::default();
-        tables.iter().for_each(|(_, table)| usage.add_all(table.usage()));
+        for (_, table) in tables.iter() {
+            usage.add_all(table.usage());
+        }
         let mut expiry_items: Vec<ExpiryItem> = entries()
             .filter(|(_, found)| self.txns.key_lock(found.record.key.into()).is_none())
             .filter_map(|(slot, found)| found.expiry_item(slot))
@@ -74,6 +76,8 @@ impl TtlMap {
 
 fn usage_of(table: &SlotTable) -> UsageByNamespace {
     let mut usage = UsageByNamespace::default();
-    table.iter().for_each(|found| usage.add(found.record.key.namespace, usage::removed_entry(&found.record)));
+    for found in table.iter() {
+        usage.add(found.record.key.namespace, usage::removed_entry(&found.record));
+    }
     usage
 }

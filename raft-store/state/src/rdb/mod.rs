@@ -265,7 +265,9 @@ fn verify_footer(dump: &Bytes) -> Result<Decoder, DumpError> {
 
 fn put_all<'a>(out: &mut Vec<u8>, count: usize, strings: impl Iterator<Item = &'a [u8]>) {
     put_length(out, count as u64);
-    strings.for_each(|string| put_string(out, string));
+    for string in strings {
+        put_string(out, string);
+    }
 }
 
 fn checksum(bytes: &[u8]) -> u64 {

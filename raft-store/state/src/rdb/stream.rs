@@ -178,15 +178,19 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
         put_string(out, &first.to_bytes());
         let mut listpack = ListpackWriter::default();
         // No entry uses the master entry's field names, so it has none.
-        [chunk.len() as i64, 0, 0, 0].into_iter().for_each(|number| listpack.put_integer(number));
+        for number in [chunk.len() as i64, 0, 0, 0] {
+            listpack.put_integer(number);
+        }
         for (id, fields) in chunk {
             let differences =
                 [id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq)].map(u64::cast_signed);
             let count = fields.len() as i64;
-            [0, differences[0], differences[1], count / 2]
-                .into_iter()
-                .for_each(|number| listpack.put_integer(number));
-            fields.iter().for_each(|element| listpack.put_string(element));
+            for number in [0, differences[0], differences[1], count / 2] {
+                listpack.put_integer(number);
+            }
+            for element in fields.iter() {
+                listpack.put_string(element);
+            }
             listpack.put_integer(count + 4);
         }
         put_string(out, &listpack.finish());
@@ -197,7 +201,9 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
     put_id(out, stream.max_deleted_id);
     put_length(out, stream.entries_added);
     put_length(out, stream.groups.count() as u64);
-    stream.groups.sorted().into_iter().for_each(|group| put_group(out, group));
+    for group in stream.groups.sorted() {
+        put_group(out, group);
+    }
 }
 
 fn put_id(out: &mut Vec<u8>, id: StreamId) {
@@ -221,7 +227,9 @@ fn put_group(out: &mut Vec<u8>, group: ConsumerGroup<'_>) {
         put_u64(out, times.seen_ms);
         put_length(out, group.pending_count(consumer) as u64);
         let own = group.pending_of(consumer, StreamId::ZERO);
-        own.for_each(|entry| out.extend_from_slice(&entry.id.to_bytes()));
+        for entry in own {
+            out.extend_from_slice(&entry.id.to_bytes());
+        }
     }
 }
 

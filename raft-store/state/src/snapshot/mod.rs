@@ -137,7 +137,9 @@ impl FrozenMap {
     /// Passes the checksum of each slot that has a table to `visit`, and returns that of the header.
     fn checksums(self, mut visit: impl FnMut(Slot, u32)) -> u32 {
         let mut crc = crc32fast::Hasher::new();
-        header::chunks(&self, SNAPSHOT_CHUNK_BYTES).for_each(|chunk| crc.update(&chunk));
+        for chunk in header::chunks(&self, SNAPSHOT_CHUNK_BYTES) {
+            crc.update(&chunk);
+        }
         let header = crc.finalize();
         let slots: Vec<Slot> = self.slots.tables().map(|(slot, _)| slot).collect();
         let mut value = Vec::new();
@@ -146,8 +148,9 @@ impl FrozenMap {
             for entry in table.leaves().flat_map(|leaf| (0..leaf.count()).map(|at| leaf.at(at))) {
                 crc.update(entry.record.head);
                 if entry.record.value_len > SNAPSHOT_CHUNK_BYTES {
-                    ValueWriter::new(value_of(&entry), SNAPSHOT_CHUNK_BYTES)
-                        .for_each(|chunk| crc.update(&chunk));
+                    for chunk in ValueWriter::new(value_of(&entry), SNAPSHOT_CHUNK_BYTES) {
+                        crc.update(&chunk);
+                    }
                 } else {
                     value.clear();
                     entry.put_value(&mut value);

@@ -114,7 +114,9 @@ fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Resul
     if slots.key_count() != keys {
         return Err(DecodeError::Invalid("number of entries"));
     }
-    removed.into_iter().for_each(|(slot, version)| slots.record_tombstone(slot, version));
+    for (slot, version) in removed {
+        slots.record_tombstone(slot, version);
+    }
     let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions, staged };
     Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(deadlines)))
 }

@@ -65,6 +65,8 @@ fn bypassing<'a>(waiting: &[&'a LogChange]) -> Vec<&'a LogChange> {
 
 fn state_after(known: &Model, changes: &[&LogChange], group: GroupId) -> Option<ModelGroup> {
     let mut state = known.clone();
-    changes.iter().for_each(|change| state.apply(change));
+    for change in changes.iter() {
+        state.apply(change);
+    }
     state.0.get(&group).cloned()
 }

@@ -38,7 +38,9 @@ impl Machine {
     /// Returns a machine whose log has this many deferred entries.
     fn with(entries: u64) -> Self {
         let mut machine = Self::open(FaultyDisk::default(), 1).unwrap();
-        (0..entries).for_each(|_| machine.append(true));
+        for _ in 0..entries {
+            machine.append(true);
+        }
         machine
     }
 
@@ -141,7 +143,9 @@ fn batch_after_a_lost_one_is_never_recovered_later() {
 #[test]
 fn loss_flag_survives_restarts_and_segment_removal_until_cleared() {
     let mut machine = Machine::with(3).rebooted(&mut TestRng(1));
-    (0..200).for_each(|_| machine.append(true));
+    for _ in 0..200 {
+        machine.append(true);
+    }
     assert!(machine.log.stats().syncs >= 200, "nothing is deferred meanwhile");
     machine.log.clear(1).now_or_never();
     machine.steps.step();

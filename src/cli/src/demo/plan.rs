@@ -71,7 +71,9 @@ impl DemoPlan {
     }
 
     pub(super) fn secured(mut self, certs: PathBuf) -> Self {
-        self.nodes.iter_mut().for_each(|node| node.scheme = "https");
+        for node in self.nodes.iter_mut() {
+            node.scheme = "https";
+        }
         Self { certs: Some(certs), ..self }
     }
 

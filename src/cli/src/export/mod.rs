@@ -115,7 +115,9 @@ async fn export(
         let warnings = export.push(&chunk.map_err(broken)?.into_data().unwrap_or_default(), &mut out)?;
         write(&mut session.output, &out)?;
         if warnings.is_some() || session.output.closed {
-            warnings.iter().flatten().for_each(|warning| warn(warning));
+            for warning in warnings.iter().flatten() {
+                warn(warning);
+            }
             return Ok(());
         }
     }

@@ -112,10 +112,16 @@ fn json(value: &impl Serialize) -> Bytes {
 #[tokio::test]
 async fn full_and_incremental_backups_round_trip() {
     let mut source = Source::new();
-    (0..300).for_each(|key| source.set(key, "old"));
+    for key in 0..300 {
+        source.set(key, "old");
+    }
     let full = source.save(source.frames("whole", 1_000, None)).await.unwrap();
-    (0..50).for_each(|key| source.set(key, "new"));
-    (50..100).for_each(|key| source.delete(key));
+    for key in 0..50 {
+        source.set(key, "new");
+    }
+    for key in 50..100 {
+        source.delete(key);
+    }
     let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
     assert!(incremental.bytes < full.bytes, "{} and {}", incremental.bytes, full.bytes);
     assert_eq!((full.keys, incremental.keys), (300, 250));
@@ -146,7 +152,9 @@ async fn incremental_backup_merges_large_values() {
 #[tokio::test]
 async fn any_corrupted_byte_is_detected_and_file_named() {
     let mut source = Source::new();
-    (0..40).for_each(|key| source.set(key, "value"));
+    for key in 0..40 {
+        source.set(key, "value");
+    }
     let saved = source.save(source.frames("one", 1_000, None)).await.unwrap();
     let path = source.dir.path().join(&saved.name);
     let good = std::fs::read(&path).unwrap();

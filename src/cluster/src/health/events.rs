@@ -191,7 +191,9 @@ impl Events {
                 None => report(fact, &fact.began),
             }
         }
-        before.values().for_each(|fact| report(fact, &fact.ended));
+        for fact in before.values() {
+            report(fact, &fact.ended);
+        }
         events
     }
 

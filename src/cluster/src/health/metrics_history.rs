@@ -247,7 +247,9 @@ fn sum(at_ms: u64, periods: &[&NodePeriod]) -> PeriodView {
         sum.resident_bytes += metrics.resident_bytes;
         sum.cpu_ms += metrics.cpu_ms;
         sum.latency.resize(sum.latency.len().max(metrics.latency.len()), 0);
-        sum.latency.iter_mut().zip(&metrics.latency).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in sum.latency.iter_mut().zip(&metrics.latency) {
+            *sum += count;
+        }
     }
     sum
 }
@@ -280,7 +282,9 @@ mod tests {
 
     fn recorded(node: NodeId, last: u64) -> Periods {
         let mut periods = Periods::default();
-        (1..=last).for_each(|number| record(&mut periods, node, number));
+        for number in 1..=last {
+            record(&mut periods, node, number);
+        }
         periods
     }
 

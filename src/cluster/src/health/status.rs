@@ -240,7 +240,9 @@ impl Status {
         // A leader notices a failure only after some heartbeats, but a script asks about the next node at once.
         let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
         for view in &mut groups {
-            view.replicas.iter_mut().for_each(|replica| replica.caught_up &= !is_down(replica.node));
+            for replica in view.replicas.iter_mut() {
+                replica.caught_up &= !is_down(replica.node);
+            }
         }
         let groups: Vec<GroupView> = groups.into_iter().map(|view| self.judged(view)).collect();
         let mut cluster = ClusterView {

@@ -98,7 +98,9 @@ impl AddressDiscovery {
         let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
         let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));
         let (one, there) = join(one, there).await;
-        there.into_iter().chain([one]).flatten().for_each(|report| self.learn(&report));
+        for report in there.into_iter().chain([one]).flatten() {
+            self.learn(&report);
+        }
     }
 
     async fn query_address(&self, addr: &str, request: &AdminRequest) -> Option<AddressReport> {
@@ -151,7 +153,9 @@ impl AddressDiscovery {
 
     /// Starts using these peer addresses and persists them.
     fn save_addresses(&self, others: Addresses) {
-        others.iter().for_each(|(&node, addr)| self.storage.transport.set_peer(node, addr));
+        for (&node, addr) in others.iter() {
+            self.storage.transport.set_peer(node, addr);
+        }
         let mut file = self.storage.identity.lock();
         let Some(cluster) = file.identity.cluster.clone().filter(|cluster| cluster.peers != others) else {
             return;
@@ -170,7 +174,9 @@ impl AddressDiscovery {
             transport.health(**node).is_some()
                 && transport.last_contact(**node).is_none_or(|for_| for_ > ORPHAN_CHECK_AFTER)
         };
-        metadata.removed.iter().filter(silent).for_each(|&node| transport.remove_peer(node));
+        for &node in metadata.removed.iter().filter(silent) {
+            transport.remove_peer(node);
+        }
     }
 
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of

@@ -463,7 +463,9 @@ impl Bootstrap {
         let membership = self.storage.identity.lock().identity.cluster.clone();
         let result = match membership {
             Some(cluster) => {
-                cluster.bootstrap.iter().for_each(|bootstrap| self.announce_bootstrap(bootstrap));
+                for bootstrap in cluster.bootstrap.iter() {
+                    self.announce_bootstrap(bootstrap);
+                }
                 Ok(())
             }
             None if self.storage.config().seeds.is_empty() && self.storage.config().bootstrap_expect != 1 => {

@@ -223,7 +223,9 @@ impl Placement {
     fn node_loads(&self, weights: &BTreeMap<GroupId, u64>) -> BTreeMap<NodeId, u64> {
         let mut loads: BTreeMap<NodeId, u64> = self.nodes.keys().map(|&node| (node, 0)).collect();
         for (id, group) in &self.groups {
-            group.voters.iter().for_each(|&node| *loads.entry(node).or_default() += weights[id]);
+            for &node in group.voters.iter() {
+                *loads.entry(node).or_default() += weights[id];
+            }
         }
         loads
     }
@@ -374,7 +376,9 @@ impl Placement {
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
         let weights = self.weights(|load| load.operations, BUSY_OPERATIONS);
         let mut led: BTreeMap<NodeId, u64> = BTreeMap::new();
-        leaders.iter().for_each(|(group, leader)| *led.entry(*leader).or_default() += weights[group]);
+        for (group, leader) in leaders.iter() {
+            *led.entry(*leader).or_default() += weights[group];
+        }
         let mut moves = Vec::new();
         while moves.len() < LEADERS_MOVED_MAX {
             let leads = |node: NodeId| led.get(&node).copied().unwrap_or(0);

@@ -74,7 +74,9 @@ fn replaced_node_is_removed_before_its_successor_is_added() {
 #[test]
 fn group_moves_when_all_its_nodes_are_drained() {
     let mut cluster = placement(&[""; 6], &[&[4, 5, 6]]);
-    cluster.nodes.values_mut().skip(3).for_each(|node| node.trust = NodeTrust::Lost);
+    for node in cluster.nodes.values_mut().skip(3) {
+        node.trust = NodeTrust::Lost;
+    }
     settle(&mut cluster);
     assert_eq!(cluster.groups[&1].voters, BTreeSet::from([1, 2, 3]));
 }
@@ -94,7 +96,9 @@ fn plan_is_complete_and_limited() {
     let mut cluster = placement(&[""; 4], &[&[1, 2, 3][..]; 4]);
     assert_eq!(cluster.repair(), None, "nothing is broken");
     let plan = cluster.clone().plan();
-    plan.iter().for_each(|next| cluster.apply_move(next));
+    for next in plan.iter() {
+        cluster.apply_move(next);
+    }
     assert!((1..=4).all(|node| replicas(&cluster, node) == 3), "{plan:?}");
     assert_eq!(cluster.plan(), Vec::new());
     let long = placement(&[""; 6], &[&[1, 2, 3][..]; 100]).plan();
@@ -180,7 +184,9 @@ fn leaders_spread_over_steady_nodes_and_stay_there() {
     assert_eq!(to(&cluster), [2, 2, 2]);
     cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Stable;
     let moves = cluster.leader_moves();
-    moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
+    for next in moves.iter() {
+        cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node);
+    }
     assert_eq!((moves.len(), cluster.leader_moves()), (4, Vec::new()));
 }
 
@@ -188,9 +194,13 @@ fn leaders_spread_over_steady_nodes_and_stay_there() {
 fn leaders_spread_between_nodes_that_share_no_group() {
     let voters: [&[NodeId]; 6] = [&[4, 5, 6], &[1, 5, 6], &[2, 4, 5], &[3, 4, 6], &[1, 2, 3], &[1, 2, 3]];
     let mut cluster = placement(&[""; 6], &voters);
-    cluster.groups.values_mut().zip([5, 1, 2, 4, 2, 3]).for_each(|(group, node)| group.leader = Some(node));
+    for (group, node) in cluster.groups.values_mut().zip([5, 1, 2, 4, 2, 3]) {
+        group.leader = Some(node);
+    }
     let moves = cluster.leader_moves();
-    moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
+    for next in moves.iter() {
+        cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node);
+    }
     let leaders: BTreeSet<_> = cluster.groups.values().map(|group| group.leader).collect();
     assert_eq!((moves.len(), leaders.len(), cluster.leader_moves()), (2, 6, Vec::new()));
 }
@@ -228,7 +238,7 @@ proptest! {
         );
         let loads = cluster.groups.values_mut().zip(&sizes);
         let are_empty = sizes.iter().all(|&bytes| bytes == 0);
-        loads.for_each(|(group, &bytes)| group.load.bytes = bytes);
+        for (group, &bytes) in loads { group.load.bytes = bytes; }
         if let Some(node) = cluster.nodes.get_mut(&lost) {
             node.trust = NodeTrust::Lost;
         }

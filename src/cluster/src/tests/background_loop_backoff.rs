@@ -79,7 +79,9 @@ fn failing_to_add_a_node_retries_once_per_round() {
     let leader = cluster.nodes.iter().position(leads).expect("the cluster is ready");
     cluster.at(leader, |node| async move { node.control.metadata.update(admit_all).await }).unwrap();
     let leader = cluster.nodes.remove(leader);
-    cluster.nodes.drain(..).for_each(|node| drop(node.crash(&mut TestRng(7))));
+    for node in cluster.nodes.drain(..) {
+        drop(node.crash(&mut TestRng(7)));
+    }
     cluster.nodes.push(leader);
     cluster.drive(WHILE);
     let tries = tries.0.load(Ordering::Relaxed);

@@ -103,7 +103,9 @@ async fn slots_migrate_under_concurrent_writes() {
     let mut counts = vec![0; COUNTERS];
     for client in counting {
         let counted = client.await.unwrap();
-        counts.iter_mut().zip(counted).for_each(|(all, own)| *all += own);
+        for (all, own) in counts.iter_mut().zip(counted) {
+            *all += own;
+        }
     }
     for (number, count) in counts.into_iter().enumerate() {
         assert_eq!(value(cluster.at(1), counter(number)).await, count, "counter {number}");

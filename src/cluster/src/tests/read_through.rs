@@ -146,9 +146,9 @@ async fn only_a_namespace_that_fails_open_reads_the_origin_without_a_majority() 
         }
         assert_eq!(load("a").await.unwrap().bypassed().unwrap().entry.unwrap().value, "0");
         assert_eq!(load("none").await, Ok(LoadedKey::Bypassed(None)));
-        join_all((0..ORIGIN_FAILURES_MAX).map(|_| load("broken"))).await.iter().for_each(|loaded| {
+        for loaded in join_all((0..ORIGIN_FAILURES_MAX).map(|_| load("broken"))).await.iter() {
             assert_eq!(loaded.as_ref().unwrap_err().kind, ErrorKind::OriginFailed);
-        });
+        }
     }
 }
 

@@ -176,7 +176,9 @@ impl Cluster {
 
     /// Drives all nodes for this much simulated time.
     pub(super) fn drive(&mut self, time: Duration) {
-        (0..time.as_nanos() / TIME_SLICE.as_nanos()).for_each(|_| self.step());
+        for _ in 0..time.as_nanos() / TIME_SLICE.as_nanos() {
+            self.step();
+        }
     }
 
     /// Runs `work` on one node while driving all of them.

@@ -80,7 +80,9 @@ fn corrupt(cluster: &TestCluster, node: NodeId, bytes: u64) {
     let mut corrupt = 0;
     for path in large {
         let mut bytes = fs::read(&path).unwrap();
-        bytes.iter_mut().skip(1000).step_by(4096).for_each(|byte| *byte ^= 0x55);
+        for byte in bytes.iter_mut().skip(1000).step_by(4096) {
+            *byte ^= 0x55;
+        }
         fs::write(&path, bytes).unwrap();
         corrupt += 1;
     }

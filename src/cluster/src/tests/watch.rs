@@ -271,7 +271,9 @@ async fn reset_does_not_move_the_cursor_back_in_another_group() {
     watcher.begin().await;
     // After its header, the cursor is far ahead in group 1. It is at the start of group 2, which has been compacted.
     let mut ahead = BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap()[..5].to_vec();
-    [1, 1 << 62, 0].into_iter().for_each(|number| put_varint(&mut ahead, number));
+    for number in [1, 1 << 62, 0] {
+        put_varint(&mut ahead, number);
+    }
     let cursor = BASE64_URL_SAFE_NO_PAD.encode(&ahead).parse().unwrap();
     let mut watcher = cluster.at(1).watches().watch(everything(), Some(cursor));
     assert!(matches!(timeout(LONG, watcher.next()).await, Ok(WatchEvent::Reset)));

@@ -320,7 +320,9 @@ mod tests {
     fn retains_latest_entries_newest_first() {
         let log = SlowLog::new(1, 100, false);
         assert!(log.is_slow(Duration::from_millis(100)) && !log.is_slow(Duration::from_millis(99)));
-        (0..SLOW_KEPT_DEFAULT + 3).for_each(|_| log.record(slow(), TOOK));
+        for _ in 0..SLOW_KEPT_DEFAULT + 3 {
+            log.record(slow(), TOOK);
+        }
         assert_eq!((log.len(), log.total()), (SLOW_KEPT_DEFAULT, SLOW_KEPT_DEFAULT as u64 + 3));
         let ids: Vec<u64> = log.last(2).iter().map(|slow| slow.entry.id).collect();
         assert_eq!(ids, [SLOW_KEPT_DEFAULT as u64 + 2, SLOW_KEPT_DEFAULT as u64 + 1]);
@@ -339,7 +341,9 @@ mod tests {
     #[test]
     fn lowering_max_len_truncates_immediately() {
         let log = SlowLog::new(1, 1, false);
-        (0..5).for_each(|_| log.record(slow(), TOOK));
+        for _ in 0..5 {
+            log.record(slow(), TOOK);
+        }
         log.set_max_len(2);
         assert_eq!(log.len(), 2);
         log.record(slow(), TOOK);

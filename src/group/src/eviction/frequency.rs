@@ -284,8 +284,12 @@ mod tests {
     fn records_read_counts_and_times() {
         let frequency = FrequencyTable::for_keys(1000);
         let keys: Vec<_> = (0..1000).map(|slot| Position::within(slot, 7)).collect();
-        keys.iter().for_each(|key| frequency.touch(*key, 10));
-        (0..2).for_each(|_| frequency.touch(keys[3], 15));
+        for key in keys.iter() {
+            frequency.touch(*key, 10);
+        }
+        for _ in 0..2 {
+            frequency.touch(keys[3], 15);
+        }
         frequency.put(keys[4], QueueState::Main, 1, 20);
         let known = keys.iter().filter(|key| frequency.usage(**key, 30).is_some()).count();
         assert!(known > 950, "{known}");
@@ -300,8 +304,12 @@ mod tests {
         let leader = FrequencyTable::for_keys(1000);
         let follower = FrequencyTable::for_keys(1000);
         let key = |slot| Position::within(slot, 7);
-        (0..300).for_each(|slot| leader.touch(key(slot), 10));
-        (0..2).for_each(|_| follower.touch(key(1), 20));
+        for slot in 0..300 {
+            leader.touch(key(slot), 10);
+        }
+        for _ in 0..2 {
+            follower.touch(key(1), 20);
+        }
         follower.touch(key(500), 20);
         leader.put(key(2), QueueState::Evicted, 0, 30);
         for round in 0..3 {
@@ -327,7 +335,9 @@ mod tests {
             let all = (0..1_000_000).map(|hash| Position::within(0, hash));
             all.filter(|key| number(key) == number(&first)).take(BUCKET_CELLS + 1).collect()
         };
-        same[..BUCKET_CELLS].iter().for_each(|key| frequency.touch(*key, 1));
+        for key in same[..BUCKET_CELLS].iter() {
+            frequency.touch(*key, 1);
+        }
         frequency.put(same[5], QueueState::Evicted, 0, 2);
         frequency.touch(same[BUCKET_CELLS], 3);
         let known = |key: &Position| frequency.usage(*key, 3).is_some();

@@ -158,14 +158,16 @@ impl IdleReads {
         for (namespace, positions) in report {
             match positions {
                 Some(positions) => {
-                    positions.into_iter().filter_map(Position::from_number).for_each(|position| {
+                    for position in positions.into_iter().filter_map(Position::from_number) {
                         self.add(namespace, position);
-                    })
+                    }
                 }
                 // The report does not list which keys were read, so all keys count as read.
                 None => {
                     let mut namespaces = self.namespaces.write();
-                    namespaces.get_mut(&namespace).into_iter().for_each(|reads| reads.since_ms = now_ms);
+                    for reads in namespaces.get_mut(&namespace) {
+                        reads.since_ms = now_ms;
+                    }
                 }
             }
         }

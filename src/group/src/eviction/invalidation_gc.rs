@@ -133,7 +133,9 @@ mod tests {
 
     fn packed_at(time_ms: u64, commands: &[Command]) -> CommandBatch {
         let mut packer = BatchBuilder::new();
-        commands.iter().for_each(|command| packer.push(command));
+        for command in commands.iter() {
+            packer.push(command);
+        }
         packer.finish(time_ms, 1)
     }
 

@@ -103,7 +103,9 @@ fn in_order(
     let gone =
         candidates.into_iter().take(EVICTED_PER_ENTRY_MAX).take_while(|one| excess.subtract(&one.resident));
     let victims: Vec<Victim> = gone.map(|one| one.resident.victim).collect();
-    victims.iter().for_each(|victim| now.frequency.put(victim.position, QueueState::Evicted, 0, now.version));
+    for victim in victims.iter() {
+        now.frequency.put(victim.position, QueueState::Evicted, 0, now.version);
+    }
     victims
 }
 

@@ -50,7 +50,9 @@ impl Cache {
 
     fn apply(&mut self, commands: &[Command]) {
         let mut packer = BatchBuilder::new();
-        commands.iter().for_each(|command| packer.push(command));
+        for command in commands.iter() {
+            packer.push(command);
+        }
         self.time_ms += 1;
         self.map.apply(&packer.finish(self.time_ms, 0)).unwrap();
         self.evictor.check_quotas(&self.map);
@@ -148,7 +150,9 @@ fn volatile_ttl_evicts_earliest_deadline_first() {
 #[test]
 fn no_eviction_policy_evicts_nothing() {
     let mut cache = Cache::new(EvictionPolicy::None, 10);
-    (0..100).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    for key in 0..100 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
     assert_eq!((cache.map.key_count(), cache.evictor.is_over()), (100, false));
 }
 
@@ -165,8 +169,12 @@ fn is_refused(cache: &Cache, name: &str) -> bool {
 #[test]
 fn few_volatile_keys_are_found_among_many_persistent_ones() {
     let mut cache = Cache::new(EvictionPolicy::INITIAL, 2_000);
-    (0..1_997).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
-    (0..3).for_each(|key| cache.set(&format!("volatile {key}"), Expiry::AfterMs(1_000_000), Condition::None));
+    for key in 0..1_997 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
+    for key in 0..3 {
+        cache.set(&format!("volatile {key}"), Expiry::AfterMs(1_000_000), Condition::None);
+    }
     for key in 0..3 {
         assert!(!is_refused(&cache, "new"));
         cache.set(&format!("more {key}"), Expiry::Never, Condition::None);
@@ -182,7 +190,9 @@ fn few_volatile_keys_are_found_among_many_persistent_ones() {
 fn full_namespace_whose_only_volatile_key_is_a_lock_refuses_writes() {
     let mut cache = Cache::new(EvictionPolicy::INITIAL, 100);
     cache.set("lock", Expiry::AfterMs(1_000_000), Condition::Absent);
-    (0..100).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    for key in 0..100 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
     assert!(cache.evictor.is_over() && !cache.evictor.has_victims(&cache.map));
     assert!(is_refused(&cache, "new") && cache.has("lock"));
     cache.set("0", Expiry::AfterMs(1_000_000), Condition::None);
@@ -204,7 +214,9 @@ fn full_namespace_that_does_not_evict_refuses_only_new_keys() {
 fn locked_keys_are_not_evicted_and_sampling_terminates() {
     let mut cache = Cache::new(EvictionPolicy::Lru, 300);
     let keys: Vec<Key> = (0..300).map(|key| Key::new(0, format!("{key}").as_bytes()).unwrap()).collect();
-    (0..300).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    for key in 0..300 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn::new(Vec::new(), keys.iter().map(delete).collect());
     cache.apply(&[Command::Prepare(Prepare::lock(TxnId(1), txn))]);
@@ -230,7 +242,9 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
 fn lost_evictions_are_selected_again() {
     for eviction in [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Lfu] {
         let mut cache = Cache::new(eviction, 30);
-        (0..30).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+        for key in 0..30 {
+            cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+        }
         let own =
             GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None, is_sync: true };
         let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
@@ -245,9 +259,15 @@ fn lost_evictions_are_selected_again() {
 #[test]
 fn lowering_the_quota_keeps_hot_keys() {
     let mut cache = Cache::new(EvictionPolicy::S3Fifo, 6_000);
-    (0..6_000).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    for key in 0..6_000 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
     let is_read = |key: &u64| key.is_multiple_of(20);
-    (0..3).for_each(|_| (0..6_000).filter(is_read).for_each(|key| assert!(cache.has(&format!("{key}")))));
+    for _ in 0..3 {
+        for key in (0..6_000).filter(is_read) {
+            assert!(cache.has(&format!("{key}")));
+        }
+    }
     let own = GroupNamespaceQuota {
         eviction: EvictionPolicy::S3Fifo,
         bytes_max: u64::MAX,

@@ -125,7 +125,9 @@ impl TestGroup {
 
     /// Cuts a node off from all others.
     pub(super) fn isolate(&self, node: NodeId) {
-        self.others(&[node]).into_iter().for_each(|other| self.cut(node, other));
+        for other in self.others(&[node]) {
+            self.cut(node, other);
+        }
     }
 
     /// Lets every node speak with every other.

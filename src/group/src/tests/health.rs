@@ -96,7 +96,9 @@ fn impair(rig: &TestGroup, state: State) {
         });
     }
     rig.heal();
-    state.down.iter().for_each(|&node| rig.isolate(node));
+    for &node in state.down.iter() {
+        rig.isolate(node);
+    }
 }
 
 /// Asserts whether the group commits a write through one of `nodes`.
@@ -122,7 +124,9 @@ async fn compare(state: State) {
     let mut health = GroupHealth::default();
     until(&format!("the verdict has settled: {state:?}"), || {
         let group = rig.at(up.iter().copied().find(|&node| rig.at(node).leads()).unwrap_or(1));
-        (0..CAUGHT_UP_INTERVALS).for_each(|_| group.pace_catch_ups(u64::MAX));
+        for _ in 0..CAUGHT_UP_INTERVALS {
+            group.pace_catch_ups(u64::MAX);
+        }
         health = GroupHealth::of(&group.status().view(false), REPLICATION_FACTOR, |_| "");
         !has_quorum || up.iter().all(|node| health.caught_up.contains(node) || !voters.contains(node))
     })

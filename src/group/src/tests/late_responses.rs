@@ -35,13 +35,17 @@ impl Deposed {
         let others = rig.others(&[old]);
         rig.write(&VOTERS, set("key", "old")).await;
         rig.converged(&VOTERS).await;
-        others.iter().for_each(|&other| rig.filter(other).delay_responses(Some(old)));
+        for &other in others.iter() {
+            rig.filter(other).delay_responses(Some(old));
+        }
         let leader = rig.at(old);
         tokio::spawn(async move { propose(&leader, set("last", "stored")).await });
         until("the followers have the entry", || rig.nodes_with_key("last").len() == VOTERS.len()).await;
         let last = rig.at(old).status().metrics().last_log_index.unwrap();
         rig.filter(old).drop_if(|_| true);
-        others.iter().for_each(|&other| rig.filter(other).drop_if(move |seen| seen.from == old));
+        for &other in others.iter() {
+            rig.filter(other).drop_if(move |seen| seen.from == old);
+        }
         rig.write(&others, set("key", "new")).await;
         Self { rig, old, others, last }
     }

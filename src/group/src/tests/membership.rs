@@ -106,7 +106,9 @@ async fn a_learner_does_not_count_for_a_majority() {
     let group = leader(&rig).await;
     soon(group.members().add_learner(FOURTH)).await.unwrap();
     let led_by = group.status().view(false).seen_by;
-    rig.others(&[led_by, FOURTH]).into_iter().for_each(|voter| rig.isolate(voter));
+    for voter in rig.others(&[led_by, FOURTH]) {
+        rig.isolate(voter);
+    }
     rig.join(led_by, FOURTH);
     let result = read(&group, "key", false).await;
     assert!(result.is_err(), "one voter and a learner are no majority: {result:?}");

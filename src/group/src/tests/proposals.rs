@@ -52,7 +52,9 @@ async fn openraft_appends_nothing_that_it_forwards() {
     }
     rig.write(&VOTERS, set("behind", 1)).await;
     rig.converged(&VOTERS).await;
-    ["outdated-leadership", "at-a-follower"].into_iter().for_each(|name| rig.assert_nowhere(name));
+    for name in ["outdated-leadership", "at-a-follower"] {
+        rig.assert_nowhere(name);
+    }
 }
 
 async fn written_as(
@@ -128,7 +130,9 @@ async fn outcomes_are_accurate_across_leadership_transfers() {
         // The transfer may fail if the leader was deposed in the meantime.
         let _ = rig.at(leader).members().transfer_to(transferee, Instant::now() + rig.lease()).await;
     }
-    proposers.iter().for_each(|proposer| proposer.abort());
+    for proposer in proposers.iter() {
+        proposer.abort();
+    }
     rig.write(&VOTERS, set("behind", 1)).await;
     rig.converged(&VOTERS).await;
     let outcomes = std::mem::take(&mut *outcomes.lock());

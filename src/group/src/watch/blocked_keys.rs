@@ -127,7 +127,9 @@ impl BlockedKey {
 
     /// Wakes all waiters so that they retry at another leader or group.
     fn wake_all(&mut self) {
-        std::mem::take(&mut self.clients).into_values().for_each(|client| client.wakeup.notify_one());
+        for client in std::mem::take(&mut self.clients).into_values() {
+            client.wakeup.notify_one();
+        }
     }
 
     fn wake_ready(&mut self, collection: Option<CollectionState>) {
@@ -144,7 +146,9 @@ impl BlockedKey {
             let (_, changed) =
                 *self.last_wakeup.insert(last.unwrap_or_else(|| (collection.version, Instant::now())));
             let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
-            behind.for_each(|(_, client)| client.wakeup.notify_one());
+            for (_, client) in behind {
+                client.wakeup.notify_one();
+            }
         } else {
             self.wake_first(collection);
             self.wake_batch(collection);

@@ -295,8 +295,9 @@ mod tests {
         recent.add(0, vec![]);
         packer.push(&Command::SkipVersions(SkipVersions));
         map.apply(&packer.finish(1, 1)).unwrap();
-        (1..=9)
-            .for_each(|index| recent.add(ChangePosition::index_of(index, map.version()), vec![put(index)]));
+        for index in 1..=9 {
+            recent.add(ChangePosition::index_of(index, map.version()), vec![put(index)]);
+        }
         assert_eq!(recent.page(&map, 9, &after(5, u32::MAX, b"")), None);
         let since = after(ChangePosition::index_of(8, map.version()), u32::MAX, b"");
         assert_eq!(versions(recent.page(&map, 9, &since)), Some(vec![9]));
@@ -312,7 +313,9 @@ mod tests {
         assert_eq!(page(8, 6), None, "earlier entries were replayed at startup");
         assert_eq!(page(9, 8), None, "the next entry was not buffered either");
         let many = (recent.shared.bytes_max / bytes_of(&put(1))) as u64;
-        (9..9 + many).for_each(|index| recent.add(index, vec![put(index)]));
+        for index in 9..9 + many {
+            recent.add(index, vec![put(index)]);
+        }
         assert_eq!(page(8 + many, 7), None);
         let from = 8 + many - 2_000;
         let length = CHANGES_PAGE_MAX as u64;

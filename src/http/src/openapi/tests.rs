@@ -17,7 +17,9 @@ fn all<'a>(name: &str, value: &'a Value, found: &mut Vec<&'a Value>) {
     match value {
         Value::Object(fields) => {
             found.extend(fields.get(name));
-            fields.values().for_each(|field| all(name, field, found));
+            for field in fields.values() {
+                all(name, field, found);
+            }
         }
         Value::Array(items) => items.iter().for_each(|item| all(name, item, found)),
         _ => {}

@@ -44,7 +44,9 @@ impl Security {
 
     /// Loads files that have changed ([`Identity::reload`]). Blocks while it reads.
     pub fn reload(&self) {
-        self.clients.iter().chain(&self.peers).for_each(|identity| identity.reload());
+        for identity in self.clients.iter().chain(&self.peers) {
+            identity.reload();
+        }
     }
 
     /// Returns the time at which the first certificate in use expires, in ms since 1970.

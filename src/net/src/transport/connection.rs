@@ -145,7 +145,9 @@ async fn write_all(
             continue;
         }
         context.counters.frames_out.add(batch.len());
-        batch.drain(..).for_each(|frame| pack.add(frame));
+        for frame in batch.drain(..) {
+            pack.add(frame);
+        }
         pack.seal();
         context.counters.bytes_out.add(pack.remaining());
         context.counters.writes.add(1);
@@ -268,7 +270,9 @@ impl Buf for Pack {
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let filled = slices.len().min(self.chunks.len());
-        slices.iter_mut().zip(&self.chunks).for_each(|(slice, chunk)| *slice = IoSlice::new(chunk));
+        for (slice, chunk) in slices.iter_mut().zip(&self.chunks) {
+            *slice = IoSlice::new(chunk);
+        }
         filled
     }
 

@@ -163,7 +163,9 @@ mod tests {
     }
 
     fn miss(health: &mut Health, heartbeats: u32, now: Instant) {
-        (0..heartbeats).for_each(|_| health.missed(now));
+        for _ in 0..heartbeats {
+            health.missed(now);
+        }
     }
 
     #[test]

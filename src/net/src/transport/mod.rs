@@ -211,7 +211,9 @@ impl Transport {
     pub fn remove_peer(&self, node: NodeId) {
         self.shared.peers.remove(&self.shared.context, node);
         let inbound = self.shared.inbound.lock();
-        inbound.values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
+        for peer in inbound.values().filter(|peer| peer.node == node) {
+            peer.outbox.close();
+        }
     }
 
     /// Calls a node and waits for its response, for up to `timeout` plus the measured round trip. The frame is queued before this future first

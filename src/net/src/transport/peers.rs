@@ -49,7 +49,9 @@ impl Peer {
     }
 
     fn close(&self, reason: &str) {
-        self.links().into_iter().for_each(|link| link.close(reason));
+        for link in self.links() {
+            link.close(reason);
+        }
     }
 }
 
@@ -80,9 +82,9 @@ impl Peers {
     }
 
     pub(super) fn shut_down(&self) {
-        std::mem::take(&mut *self.0.write())
-            .into_values()
-            .for_each(|peer| peer.close("this node is shutting down"));
+        for peer in std::mem::take(&mut *self.0.write()).into_values() {
+            peer.close("this node is shutting down");
+        }
     }
 
     pub(super) fn link(&self, node: NodeId, lane: Lane) -> Result<Arc<Link>, CallError> {
@@ -154,7 +156,9 @@ impl Peers {
     }
 
     pub(super) fn announce_cluster(&self) {
-        self.0.read().values().flat_map(Peer::links).for_each(|link| link.announce_cluster());
+        for link in self.0.read().values().flat_map(Peer::links) {
+            link.announce_cluster();
+        }
     }
 
     pub(super) fn stats(&self) -> Vec<PeerStats> {

@@ -273,7 +273,9 @@ mod tests {
         fn of(nodes: NodeId) -> Self {
             let table = |node| {
                 let mut table = RouteTable::new(node);
-                (1..=nodes).filter(|&peer| peer != node).for_each(|peer| table.add(peer));
+                for peer in (1..=nodes).filter(|&peer| peer != node) {
+                    table.add(peer);
+                }
                 (node, table)
             };
             let mut mesh = Self((1..=nodes).map(table).collect());

@@ -180,7 +180,9 @@ mod tests {
     #[test]
     fn a_batch_ends_after_about_a_megabyte() {
         let mut queue = SendQueue::new(10, usize::MAX);
-        (0..3).for_each(|call| queue.push(frame(call, WRITE_BATCH_BYTES / 2)).unwrap());
+        for call in 0..3 {
+            queue.push(frame(call, WRITE_BATCH_BYTES / 2)).unwrap();
+        }
         let mut batch = Vec::new();
         queue.take(&mut batch, |_| true);
         assert_eq!((batch.len(), queue.len()), (2, 1));

@@ -406,6 +406,8 @@ fn expiry(after: Duration) -> Result<u64> {
 /// Returns cryptographically secure random bytes: `rand`'s default generator is ChaCha, seeded by the OS.
 fn secret_bytes() -> [u8; TOKEN_SECRET_BYTES] {
     let mut bytes = [0; TOKEN_SECRET_BYTES];
-    bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random::bits64().to_be_bytes()));
+    for chunk in bytes.chunks_mut(8) {
+        chunk.copy_from_slice(&random::bits64().to_be_bytes());
+    }
     bytes
 }

@@ -57,7 +57,9 @@ mod tests {
         }
         for backoff in [ORIGIN_BACKOFF_MIN, 2 * ORIGIN_BACKOFF_MIN, 4 * ORIGIN_BACKOFF_MIN] {
             // Many concurrent requests fail.
-            (0..40).for_each(|_| breaker.record(false, now));
+            for _ in 0..40 {
+                breaker.record(false, now);
+            }
             assert_eq!(breaker.open_for(now), Some(backoff));
             now += backoff;
             assert_eq!(breaker.open_for(now), None);

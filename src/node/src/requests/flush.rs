@@ -114,10 +114,12 @@ fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
     let all = outcomes.len();
     let mut succeeded = Vec::new();
     let mut failed = Vec::new();
-    outcomes.into_iter().for_each(|outcome| match outcome {
-        Ok(response) => succeeded.push(response),
-        Err(error) => failed.push(error),
-    });
+    for outcome in outcomes {
+        match outcome {
+            Ok(response) => succeeded.push(response),
+            Err(error) => failed.push(error),
+        }
+    }
     let certain = failed.len() == all && failed.iter().all(|e| e.outcome == Some(Outcome::NotApplied));
     match failed.into_iter().next() {
         None => Ok(succeeded),

@@ -99,7 +99,9 @@ pub fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: 
         QueryOutput::Keys(found) => {
             out.push(0);
             put_varint(out, found.len() as u64);
-            found.iter().for_each(|one| put_lookup(out, one));
+            for one in found.iter() {
+                put_lookup(out, one);
+            }
         }
         QueryOutput::Page(page) => {
             out.push(1);

@@ -128,7 +128,9 @@ impl Resolver {
         let mut finished = self.finished.lock();
         for DecidedTxn { id, commits, groups } in decided {
             if commits && !groups.iter().any(|group| failed.contains(group)) {
-                groups.into_iter().for_each(|group| finished.entry(group).or_default().push(id));
+                for group in groups {
+                    finished.entry(group).or_default().push(id);
+                }
             }
         }
     }

@@ -55,7 +55,9 @@ impl WatchCursor {
 
     /// Advances to another cursor's position in every group.
     pub fn advance_all(&mut self, other: &Self) {
-        other.positions.iter().for_each(|(group, position)| self.advance_to(*group, *position));
+        for (group, position) in other.positions.iter() {
+            self.advance_to(*group, *position);
+        }
     }
 
     pub(super) fn retain(&mut self, is_there: impl Fn(GroupId) -> bool) {

@@ -142,14 +142,22 @@ impl DispatcherState {
                     .find_map(Weak::upgrade)
                     .is_some_and(|inbox| inbox.keys.include(&sourced.change))
             };
-            self.one.iter().filter(|(_, some)| wants(some)).for_each(|some| add(false, some));
-            self.prefixes.iter().filter(|(_, some)| wants(some)).for_each(|some| add(true, some));
+            for some in self.one.iter().filter(|(_, some)| wants(some)) {
+                add(false, some);
+            }
+            for some in self.prefixes.iter().filter(|(_, some)| wants(some)) {
+                add(true, some);
+            }
             return;
         };
-        self.one.get_key_value(key).into_iter().for_each(|some| add(false, some));
+        for some in self.one.get_key_value(key) {
+            add(false, some);
+        }
         let lengths = self.lengths.iter().take_while(|&&length| length <= key.len());
         let by_prefix = lengths.filter_map(|&length| self.prefixes.get_key_value(&key[..length]));
-        by_prefix.for_each(|some| add(true, some));
+        for some in by_prefix {
+            add(true, some);
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = Arc<Inbox>> {
@@ -235,7 +243,9 @@ impl WatchDispatcher {
             }
             for (inboxes, changes) in sorted.into_values() {
                 let batch = Arc::new(ChangeBatch { changes, text: OnceLock::new() });
-                inboxes.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.put(&batch));
+                for inbox in inboxes.iter().filter_map(Weak::upgrade) {
+                    inbox.put(&batch);
+                }
             }
         }
         state.cursor = Some(cursor.clone());
@@ -244,7 +254,9 @@ impl WatchDispatcher {
 
     fn end(&self) {
         let state = std::mem::take(&mut *self.state.lock());
-        state.all().for_each(|inbox| inbox.close());
+        for inbox in state.all() {
+            inbox.close();
+        }
     }
 }
 

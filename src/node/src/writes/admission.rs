@@ -296,7 +296,9 @@ impl Admission {
             let detail = format!("the namespace's rate limit is exceeded; try again in {wait_ms} ms");
             return Err(Error::not_applied(ErrorKind::RateLimited, detail).retry_after_ms(wait_ms));
         }
-        operations.for_each(|namespace| self.rates.consume(&namespace, 1, now_ns));
+        for namespace in operations {
+            self.rates.consume(&namespace, 1, now_ns);
+        }
         Ok(())
     }
 }

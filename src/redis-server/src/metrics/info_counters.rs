@@ -51,11 +51,17 @@ impl CommandStats {
 impl Totals {
     fn since(mut self, before: &Self) -> Self {
         let earlier = |name: &str| before.stats.get(name).copied().unwrap_or(0);
-        self.stats.iter_mut().for_each(|(name, count)| *count = count.saturating_sub(earlier(name)));
+        for (name, count) in self.stats.iter_mut() {
+            *count = count.saturating_sub(earlier(name));
+        }
         let earlier = |code: &str| before.errors.get(code).copied().unwrap_or(0);
-        self.errors.iter_mut().for_each(|(code, count)| *count = count.saturating_sub(earlier(code)));
+        for (code, count) in self.errors.iter_mut() {
+            *count = count.saturating_sub(earlier(code));
+        }
         let earlier = |name: &str| before.commands.get(name).copied().unwrap_or_default();
-        self.commands.iter_mut().for_each(|(name, calls)| *calls = calls.since(earlier(name)));
+        for (name, calls) in self.commands.iter_mut() {
+            *calls = calls.since(earlier(name));
+        }
         self.errors.retain(|_, count| *count > 0);
         self.commands.retain(|_, calls| *calls != CommandStats::default());
         self

@@ -466,12 +466,12 @@ mod tests {
         fn invalidations(&mut self, changes: &[(ChangeRecord, LogPosition)]) -> Vec<String> {
             let mut state = self.0.state.lock();
             let mut invalidated = InvalidatedKeys::new();
-            changes
-                .iter()
-                .for_each(|(change, position)| state.apply_change(change, *position, &mut invalidated));
-            invalidated
-                .into_iter()
-                .for_each(|((_, client_id, _), keys)| notify(&state.clients, client_id, keys));
+            for (change, position) in changes.iter() {
+                state.apply_change(change, *position, &mut invalidated);
+            }
+            for ((_, client_id, _), keys) in invalidated {
+                notify(&state.clients, client_id, keys);
+            }
             drop(state);
             let mut received = Vec::new();
             while let Some(message) = poll_fn(|cx| self.1.poll(cx)).now_or_never() {
@@ -570,7 +570,9 @@ mod tests {
     fn broadcast_groups_keys_by_request_and_prefix() {
         let mut client = TestClient::new(Some(vec!["a:".into(), "b:".into()]));
         let mut changes = [put("a:1", 1), put("c", 2), put("b:1", 3), put("a:2", 4), put("a:3", 5)];
-        changes[..4].iter_mut().for_each(|(_, position)| *position = (1, 1));
+        for (_, position) in changes[..4].iter_mut() {
+            *position = (1, 1);
+        }
         assert_eq!(client.invalidations(&changes), ["a:1 a:2", "b:1", "a:3"]);
     }
 

@@ -225,7 +225,9 @@ mod tests {
     fn stream_encoding_round_trips() {
         let mut stream = EntryStream::default();
         let id = |seq| StreamId { ms: 7, seq };
-        (1..50).for_each(|seq| stream.add(id(seq), &["field".into(), "value".into()]));
+        for seq in 1..50 {
+            stream.add(id(seq), &["field".into(), "value".into()]);
+        }
         stream.trim(3);
         assert_eq!((stream.delete(&[id(10), id(10)]), stream.delete(&[id(10)])), (1, 0));
         let group = stream.groups.create(b"g", id(5)).unwrap();
@@ -239,7 +241,9 @@ mod tests {
         );
         let mut out = Vec::new();
         stream.encode_header(&mut out);
-        stream.lists().for_each(|items| items.encode(&mut out));
+        for items in stream.lists() {
+            items.encode(&mut out);
+        }
         assert_eq!(EntryStream::decode(&mut Decoder::new(out.into())), Ok(stream));
     }
 }

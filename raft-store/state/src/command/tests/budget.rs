@@ -160,7 +160,9 @@ fn entry_defers_only_expensive_commands_after_its_work() {
     let other = Command::Delete(Delete { key: numbered(1), condition: Condition::None });
     let mut apply = |search: Command| {
         let mut batch = BatchBuilder::new();
-        std::iter::repeat_n(&search, 6).chain([&other]).for_each(|command| batch.push(command));
+        for command in std::iter::repeat_n(&search, 6).chain([&other]) {
+            batch.push(command);
+        }
         let replies = fixture.0.apply(&batch.finish(fixture.0.time_ms(), 0)).unwrap().replies;
         replies.iter().map(|reply| *reply == Reply::Rejected(Rejection::Locked)).collect::<Vec<_>>()
     };

@@ -14,7 +14,9 @@ use crate::map::{Entry, JITTER_PERCENT_MAX, Revision, SlotSet, lookup, put_looku
 fn batch_is_full_by_count_or_bytes() {
     let mut builder = BatchBuilder::new();
     assert!(builder.is_empty() && !builder.is_full());
-    (0..BATCH_COMMANDS_MAX).for_each(|_| builder.push(&delete(Condition::None)));
+    for _ in 0..BATCH_COMMANDS_MAX {
+        builder.push(&delete(Condition::None));
+    }
     assert!(builder.is_full());
     assert_eq!(builder.finish(1, 2).len(), BATCH_COMMANDS_MAX);
     assert!(builder.is_empty() && !builder.is_full(), "finish resets the builder");
@@ -243,7 +245,7 @@ proptest! {
         let encoded = encode_commands(&second);
         prop_assert_eq!(&decode_commands(encoded.clone(), second.len()).unwrap(), &second);
         let mut builder = BatchBuilder::new();
-        first.iter().for_each(|command| builder.push(command));
+        for command in first.iter() { builder.push(command); }
         builder.push_received(&encoded, second.len() as u32).unwrap();
         let entry = CommandBatch::from_bytes(builder.finish(5, 6).as_bytes().clone()).unwrap();
         let read: Vec<Command> = entry.commands().collect::<Result<_, _>>().unwrap();

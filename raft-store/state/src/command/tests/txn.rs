@@ -107,7 +107,9 @@ fn absent_since_fails_after_create_and_remove() {
         fixture.run(set("old"));
         fixture.run(delete(Condition::None));
         let guarded = absent_since(&fixture.0);
-        commands.iter().for_each(|command| drop(fixture.run(command.clone())));
+        for command in commands.iter() {
+            drop(fixture.run(command.clone()));
+        }
         assert_eq!(fixture.rejected(guarded), mismatch(None), "{commands:?}");
         assert!(matches!(fixture.run(absent_since(&fixture.0)), Reply::Many(_)), "a new watch succeeds");
     }

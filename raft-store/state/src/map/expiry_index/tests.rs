@@ -81,9 +81,13 @@ fn item_fields_round_trip() {
 #[test]
 fn ascending_deadlines_fill_runs() {
     let mut index = ExpiryIndex::default();
-    (0..10_000).for_each(|n| index.insert(ExpiryItem::new(n, 0, 0)));
+    for n in 0..10_000 {
+        index.insert(ExpiryItem::new(n, 0, 0));
+    }
     assert_eq!(index.runs.len(), 10_000 / RUN_ITEMS_MAX);
-    (0..10_000).filter(|n| n % 100 != 0).for_each(|n| index.remove(ExpiryItem::new(n, 0, 0)));
+    for n in (0..10_000).filter(|n| n % 100 != 0) {
+        index.remove(ExpiryItem::new(n, 0, 0));
+    }
     assert!(index.runs.len() <= 2 * 100 / (RUN_ITEMS_MAX / 2), "{} runs for 100 items", index.runs.len());
     let capacity: usize = index.runs.iter().map(|run| run.items.capacity()).sum();
     assert!(capacity <= 100 + index.runs.len() * 2 * RUN_ITEMS_STEP, "capacity for {capacity} items");

@@ -116,7 +116,9 @@ fn invalidation_migrates_with_its_slots() {
         all,
         [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]
     );
-    all.into_iter().for_each(|one| drop(apply(&mut new, Command::ImportInvalidations(one))));
+    for one in all {
+        drop(apply(&mut new, Command::ImportInvalidations(one)));
+    }
     assert!(!new.invalidations().is_empty());
 }
 

@@ -68,7 +68,9 @@ impl CopiedKey {
         if let Some(entry) = &mut self.entry {
             let times =
                 [&mut entry.created_ms, &mut entry.modified_ms].into_iter().chain(&mut entry.deadline);
-            times.for_each(|time_ms| *time_ms = time_ms.saturating_add_signed(by_ms));
+            for time_ms in times {
+                *time_ms = time_ms.saturating_add_signed(by_ms);
+            }
             entry.content.shift_field_deadlines(by_ms);
         }
         self
@@ -94,7 +96,9 @@ impl CopiedKey {
 /// Appends copied keys.
 pub fn put_copied_keys(out: &mut Vec<u8>, keys: &[CopiedKey]) {
     put_varint(out, keys.len() as u64);
-    keys.iter().for_each(|key| put_copied(out, key));
+    for key in keys.iter() {
+        put_copied(out, key);
+    }
 }
 
 /// Reads what [`put_copied_keys`] wrote. The keys and their values share the input's buffer.

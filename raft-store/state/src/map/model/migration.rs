@@ -25,7 +25,9 @@ impl Model {
             self.drop_staged(|_| true);
         }
         self.incoming = incoming;
-        c.keys.iter().for_each(|copied| self.stage_key(copied));
+        for copied in c.keys.iter() {
+            self.stage_key(copied);
+        }
         Ok(Reply::Done)
     }
 
@@ -64,7 +66,9 @@ impl Model {
         if slots.iter().any(|slot| !copied.contains(slot)) {
             return Err(Rejection::Aborted);
         }
-        c.keys.iter().for_each(|copied| self.stage_key(copied));
+        for copied in c.keys.iter() {
+            self.stage_key(copied);
+        }
         self.version = self.version.max(c.version) + 1;
         for (slot, version) in c.removed.iter().filter(|(slot, _)| slots.contains(*slot)) {
             self.record_tombstone(*slot, *version);

@@ -205,7 +205,9 @@ impl Model {
                         return Err(Rejection::Locked);
                     }
                     self.version += u64::from(!lost.is_empty());
-                    lost.into_iter().for_each(|slot| self.record_tombstone(slot, self.version));
+                    for slot in lost {
+                        self.record_tombstone(slot, self.version);
+                    }
                     (self.epoch, self.owned) = (c.epoch, c.slots.clone());
                     self.entries.retain(|key, _| c.slots.contains(key.slot()));
                 }

@@ -158,13 +158,17 @@ impl Model {
         let all: Vec<Key> = self.entries.keys().filter(is_flushed).cloned().collect();
         let removed: Vec<&Key> = all.iter().filter(|key| !self.is_locked(key)).collect();
         let removed: Vec<Key> = removed.into_iter().cloned().collect();
-        removed.iter().for_each(|key| self.remove(key));
+        for key in removed.iter() {
+            self.remove(key);
+        }
         // If a slot is left empty, the map does not look for its newest key. It records the group's version
         // before the flush, because no key was newer.
         let left: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
         let emptied =
             removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
-        emptied.collect::<Vec<_>>().into_iter().for_each(|slot| self.record_tombstone(slot, self.version));
+        for slot in emptied.collect::<Vec<_>>() {
+            self.record_tombstone(slot, self.version);
+        }
         self.version += u64::from(!all.is_empty());
         Ok(Reply::Done)
     }

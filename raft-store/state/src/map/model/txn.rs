@@ -125,7 +125,9 @@ impl Model {
         let flushed = txn.flushed.iter();
         let unlocked: Vec<&Key> = flushed.filter(|key| !self.is_locked(key)).collect();
         self.version += u64::from(!unlocked.is_empty());
-        unlocked.into_iter().for_each(|key| self.remove(key));
+        for key in unlocked {
+            self.remove(key);
+        }
         Ok(Reply::Done)
     }
 
@@ -155,9 +157,9 @@ impl Model {
     }
 
     pub(super) fn forget(&mut self, c: &Forget) -> Result<Reply, Rejection> {
-        c.ids.iter().for_each(|id| {
+        for id in c.ids.iter() {
             self.decided.remove(id);
-        });
+        }
         Ok(Reply::Done)
     }
 

@@ -70,12 +70,16 @@ fn only_small_growth_reserves_spare_bytes() {
 fn loaded_page_fits_first_modification_of_each_record() {
     let mut builder = PageBuilder::default();
     let count = ALLOCATED_BYTES_STEP + 4;
-    (0..count).for_each(|at| builder.push((at as KeyHash) << 16, &[b"re", b"cord"]));
+    for at in 0..count {
+        builder.push((at as KeyHash) << 16, &[b"re", b"cord"]);
+    }
     let (_, mut page) = builder.finish().unwrap();
     let address = page.0.as_ptr();
     assert!((0..count).all(|at| page.overwrite(at, b"records")));
     assert_eq!((page.0.as_ptr(), records(&page)), (address, vec![&b"records"[..]; count]));
-    (0..4 * SPARE_BYTES).for_each(|at| builder.push((at as KeyHash) << 16, &[b"record"]));
+    for at in 0..4 * SPARE_BYTES {
+        builder.push((at as KeyHash) << 16, &[b"record"]);
+    }
     let (_, page) = builder.finish().unwrap();
     assert!(spare(&page) <= SPARE_BYTES_MAX, "the spare bytes of a loaded page must stay within the limit");
 }

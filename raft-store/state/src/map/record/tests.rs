@@ -66,7 +66,9 @@ fn non_canonical_and_invalid_records_are_rejected() {
     }
     let good = b"\x0b\x01k\x01\x01\x01\x03a/b\0";
     assert!(Record::read(good).is_ok());
-    (0..good.len()).for_each(|len| assert!(Record::read(&good[..len]).is_err(), "{len} bytes of it"));
+    for len in 0..good.len() {
+        assert!(Record::read(&good[..len]).is_err(), "{len} bytes of it");
+    }
 }
 
 /// Numbers of every length, and bytes that may be one.

@@ -33,7 +33,9 @@ type Tagging = Option<(u64, u64, u64)>;
 
 fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> CommandBatch {
     let mut builder = BatchBuilder::new();
-    commands.iter().for_each(|command| builder.push(command));
+    for command in commands.iter() {
+        builder.push(command);
+    }
     if let Some((node, late_by, pending)) = tagging.filter(|_| !commands.is_empty()) {
         let id =
             ProposalId { sender: Sender { node, incarnation: 0 }, sequence: number.saturating_sub(late_by) };
@@ -67,7 +69,7 @@ proptest! {
         let mut one_by_one = TtlMap::owning_all();
         let mut replayed = TtlMap::owning_all();
         for batch in log.chunk_by(|(_, ends), _| !ends) {
-            batch.iter().for_each(|(entry, _)| drop(one_by_one.apply(entry).unwrap()));
+            for (entry, _) in batch.iter() { drop(one_by_one.apply(entry).unwrap()); }
             let batch: Vec<_> = batch.iter().map(|(entry, _)| ReplayEntry::read(entry.clone()).unwrap()).collect();
             replayed.replay(&batch);
             prop_assert_eq!(replayed.validate(), Ok(()));

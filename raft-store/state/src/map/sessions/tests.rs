@@ -67,7 +67,9 @@ fn counter(map: &TtlMap) -> Option<Bytes> {
 fn restored(map: &TtlMap) -> TtlMap {
     let chunks: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
     let mut validator = SnapshotValidator::new(&[]);
-    chunks.iter().for_each(|chunk| validator.push(chunk).unwrap());
+    for chunk in chunks.iter() {
+        validator.push(chunk).unwrap();
+    }
     validator.finish().unwrap();
     let restored = read_all(2, &chunks).unwrap();
     assert_eq!(restored.digest(), map.digest());

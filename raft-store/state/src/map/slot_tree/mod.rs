@@ -108,7 +108,9 @@ impl SlotTable {
         let size = entry.summary(bytes);
         let old = self.root.put(entry);
         self.usage.add(namespace, size);
-        old.into_iter().for_each(|old| self.usage.remove(namespace, old));
+        for old in old {
+            self.usage.remove(namespace, old);
+        }
         if self.root.children.len() > CHILDREN_MAX {
             self.root = std::mem::take(&mut self.root).grouped();
         }
@@ -117,7 +119,9 @@ impl SlotTable {
 
     pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let old = self.root.remove(hash, key);
-        old.into_iter().for_each(|old| self.usage.remove(key.namespace, old));
+        for old in old {
+            self.usage.remove(key.namespace, old);
+        }
         while let [Child { node: TableNode::Branch(only), .. }] = &mut self.root.children[..] {
             let only = std::mem::take(only);
             self.root = Arc::unwrap_or_clone(only);

@@ -105,7 +105,9 @@ pub(crate) fn txns(
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
         let (participants, is_queried, mut results): (_, _, Vec<(_, Bytes)>) = input.value()?;
-        results.iter_mut().for_each(|(_, result)| *result = Bytes::copy_from_slice(result));
+        for (_, result) in results.iter_mut() {
+            *result = Bytes::copy_from_slice(result);
+        }
         let since_ms = input.u64()?;
         let command_bytes = input.varint()?;
         let keys: Vec<LockedKey> =

@@ -431,7 +431,9 @@ impl Transactions {
             txn.flushed.extend(flushed.map(|locked| (locked.key.namespace(), locked.key.slot())));
         }
         let locked = txns.locks.values_mut().flatten().filter(|(key, _)| is_flushed(key));
-        locked.flat_map(|(_, holders)| holders).for_each(|holder| holder.lock.is_hidden = true);
+        for holder in locked.flat_map(|(_, holders)| holders) {
+            holder.lock.is_hidden = true;
+        }
     }
 
     /// Prepares a keyspace that was just restored with these transactions: its locked keys must not expire.
@@ -524,7 +526,9 @@ impl Transactions {
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
         if self.shared.is_some() {
             let txns = self.make_mut();
-            ids.iter().for_each(|id| txns.forget(*id));
+            for id in ids.iter() {
+                txns.forget(*id);
+            }
             self.tidy();
         }
     }

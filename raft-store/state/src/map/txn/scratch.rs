@@ -354,7 +354,9 @@ impl DryRun {
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
         self.record_events(records_events);
         for (key, entry) in &self.read {
-            entry.iter().for_each(|entry| add_read(&mut self.map.keyspace, key, entry));
+            for entry in entry.iter() {
+                add_read(&mut self.map.keyspace, key, entry);
+            }
         }
         self.charged.clear();
         self.created.clear();

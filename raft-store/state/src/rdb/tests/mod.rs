@@ -150,7 +150,9 @@ fn every_type_round_trips() {
         values.push(RdbValue::Collection(collection));
     }
     let mut long = PagedList::default();
-    (0..500).for_each(|number| long.insert(number, "e".repeat(number * 11).as_bytes()));
+    for number in 0..500 {
+        long.insert(number, "e".repeat(number * 11).as_bytes());
+    }
     values.push(RdbValue::Collection(Collection::List(long)));
     for value in values {
         let dump = Bytes::from(value.dump());

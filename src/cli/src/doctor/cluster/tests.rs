@@ -191,7 +191,9 @@ fn expiring_certificate_is_reported() {
     let days = 86_400_000;
     let with = |ms: u64| {
         problems_after(|c, _| {
-            c.nodes.iter_mut().for_each(|n| n.certificate_expires_ms = Some(n.clock_ms.unwrap() + ms))
+            for n in c.nodes.iter_mut() {
+                n.certificate_expires_ms = Some(n.clock_ms.unwrap() + ms);
+            }
         })
     };
     assert_eq!(with(14 * days), Vec::new());
@@ -252,7 +254,9 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
             c.nodes[0].memory_bytes = Some(99);
             for at in 3 - down..3 {
                 c.nodes[at].state = "down".into();
-                groups.iter_mut().for_each(|group| group.replicas[at].caught_up = false);
+                for group in groups.iter_mut() {
+                    group.replicas[at].caught_up = false;
+                }
             }
         });
         findings.into_iter().find(|finding| finding.check == check).unwrap().hint

@@ -54,7 +54,9 @@ struct TestNode {
 impl TestNode {
     fn send_event(&self, event: &str, data: &str) {
         let text = Bytes::from(format!("event: {event}\nid: x\ndata: {data}\n\n"));
-        self.watchers.lock().iter().for_each(|watcher| drop(watcher.send(text.clone())));
+        for watcher in self.watchers.lock().iter() {
+            drop(watcher.send(text.clone()));
+        }
     }
 
     async fn respond(&self, request: Request<Bytes>) -> Response<ResponseBody> {
@@ -124,7 +126,9 @@ async fn key_is_cached_until_it_changes() {
     node.release_read.notify_one();
     assert_eq!(cache.version().await, Some(1), "a write through the cache is visible without an event");
     // Another client changes the key.
-    node.keys.lock().values_mut().for_each(|version| *version = 7);
+    for version in node.keys.lock().values_mut() {
+        *version = 7;
+    }
     assert_eq!(cache.version().await, Some(1));
     node.send_event("put", r#"{"key":"k","version":7}"#);
     while cache.shared.read(b"k").is_some() {

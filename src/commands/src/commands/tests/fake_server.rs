@@ -119,7 +119,9 @@ impl Server {
 
     fn apply(&mut self, command: Option<&Command>) -> Replies {
         let mut packer = BatchBuilder::new();
-        command.into_iter().for_each(|command| packer.push(command));
+        for command in command {
+            packer.push(command);
+        }
         self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms)).unwrap()
     }
 }

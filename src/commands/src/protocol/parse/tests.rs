@@ -51,7 +51,9 @@ fn multibulk_and_inline_requests_parse_in_order() {
     let expected: [&[&[u8]]; 4] = [&[b"GET", b"a"], &[b"PING"], &[b""], &[b"SET", b"b", b"c d"]];
     let (frames, error) = parse(&[bytes]);
     assert_eq!((frames.len(), error), (expected.len(), None));
-    frames.iter().zip(expected).for_each(|(frame, expected)| assert_eq!(frame, expected));
+    for (frame, expected) in frames.iter().zip(expected) {
+        assert_eq!(frame, expected);
+    }
 }
 
 #[test]

@@ -16,7 +16,9 @@ async fn frames_of_all_sizes_round_trip() {
         })
         .collect();
     let mut pack = Pack::default();
-    frames.iter().cloned().for_each(|frame| pack.add(frame));
+    for frame in frames.iter().cloned() {
+        pack.add(frame);
+    }
     pack.seal();
     assert_eq!(pack.remaining(), frames.iter().map(PeerFrame::wire_bytes).sum::<usize>());
     let (mut near, mut far) = tokio::io::duplex(1000);
