@@ -17,8 +17,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Runs real nodes under faults and checks their histories.
 #[derive(Debug, Parser)]
 enum Arguments {
-    /// Check that a cluster of five nodes stays linearizable under faults, and write an HTML report. Takes about
-    /// a minute and needs no privileges.
+    /// Check that a cluster of five nodes stays linearizable under faults, and write an HTML report. Takes
+    /// about a minute and needs no privileges.
     Verify(commands::Verify),
     /// Check a Quorate history, such as one left by a failed test.
     Check {
@@ -34,11 +34,13 @@ enum Arguments {
     },
     /// Kill nodes at random, with or without power loss, while clients write, and check that nothing is lost.
     Crash(commands::Crash),
-    /// Kill and pause leaders under load, and check that clients see no error and every command executes once.
+    /// Kill and pause leaders under load, and check that clients see no error and every command executes
+    /// once.
     Failover(commands::Failover),
     /// Write far more than fits in memory while killing nodes, and check their memory usage.
     Memory(commands::Memory),
-    /// Destroy and replace a node of a full cache under load, and check errors, transfers, memory and disk space.
+    /// Destroy and replace a node of a full cache under load, and check errors, transfers, memory and disk
+    /// space.
     Repair(commands::Repair),
     /// Inject process, network, disk, clock and membership faults concurrently while clients write, and check
     /// each round.
@@ -62,7 +64,8 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     let passed = match Arguments::parse() {
         Arguments::Verify(verify) => {
-            // The preparation may restart this program in a namespace without a network, which Cargo may need.
+            // The preparation may restart this program in a namespace without a network, which Cargo may
+            // need.
             provide_server()?;
             until_interrupted(verify.prepare().run(&mut out))?
         }

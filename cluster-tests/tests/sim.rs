@@ -66,7 +66,8 @@ fn commits_are_atomic_beside_crashes_migrations_and_backups() {
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
-/// Simulates three nodes under a profile that keeps the seed's number of groups: once with one, and once with three.
+/// Simulates three nodes under a profile that keeps the seed's number of groups: once with one, and once with
+/// three.
 fn assert_valid_with_one_and_three_groups(profile: Profile) {
     let options = Options { profile, ..options() };
     for groups in [1, 3] {
@@ -191,7 +192,8 @@ fn group_bootstraps_after_its_first_candidate_is_lost() {
     assert_valid(Profile::LostCandidate, 0..short_or_full(1, 3));
 }
 
-/// Regression test: 17 kB of access frequencies a second blocked the requests on a link of 5 kB/s to a leader.
+/// Regression test: 17 kB of access frequencies a second blocked the requests on a link of 5 kB/s to a
+/// leader.
 #[test]
 #[ignore = "long: simulates five nodes for 38 s"]
 fn background_traffic_does_not_block_requests_on_a_narrow_link() {

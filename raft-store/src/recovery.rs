@@ -195,9 +195,9 @@ pub async fn stored_term(log: &SharedLog, group: GroupId) -> io::Result<u64> {
     Ok(GroupLog::new(log, group).read_vote().await?.map_or(0, |vote| vote.leader_id.term))
 }
 
-/// Durably gives a closed replica's group new members, after its majority is permanently lost. The term of `leader_id`
-/// must be higher than any that a survivor has seen. Only this replica can then be elected, which commits its entire
-/// log. A repeated call changes nothing.
+/// Durably gives a closed replica's group new members, after its majority is permanently lost. The term of
+/// `leader_id` must be higher than any that a survivor has seen. Only this replica can then be elected, which
+/// commits its entire log. A repeated call changes nothing.
 ///
 /// # Errors
 /// If the log or the snapshot store has failed.

@@ -1,5 +1,5 @@
-//! Identifies a command or a key that stops every replica, so that an operator can remove it. Error messages print these
-//! addresses, and `quorate repair` parses them.
+//! Identifies a command or a key that stops every replica, so that an operator can remove it. Error messages
+//! print these addresses, and `quorate repair` parses them.
 
 use std::str::FromStr;
 use std::{fmt, io};
@@ -28,7 +28,8 @@ pub struct CommandAddress {
     pub position: usize,
 }
 
-/// One key of a group. The text form is `GROUP:NAMESPACE:KEY`, with the namespace's number and the key percent-encoded.
+/// One key of a group. The text form is `GROUP:NAMESPACE:KEY`, with the namespace's number and the key
+/// percent-encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyAddress {
     /// The group.
@@ -65,7 +66,8 @@ pub enum SkipError {
     Log(#[from] io::Error),
 }
 
-/// Returns whether the cluster stays consistent without a command: only a client's request to this group is lost.
+/// Returns whether the cluster stays consistent without a command: only a client's request to this group is
+/// lost.
 pub(crate) fn is_skippable(group: GroupId, command: &Command) -> bool {
     let is_bulk = matches!(
         command,
@@ -115,8 +117,8 @@ impl CommandAddress {
         (entry.log_id.leader_id.term, entry.log_id.index) == (self.term, self.index)
     }
 
-    /// Replaces the command with a no-op, if `entry` contains it. The other commands keep their positions, so a second
-    /// replacement changes nothing.
+    /// Replaces the command with a no-op, if `entry` contains it. The other commands keep their positions, so
+    /// a second replacement changes nothing.
     pub(crate) fn skip_in(&self, entry: &mut RaftEntry) -> Result<(), DecodeError> {
         let is_target = self.is_in(entry);
         let (true, Payload::Normal(packed)) = (is_target, &mut entry.payload) else { return Ok(()) };

@@ -21,7 +21,8 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    /// Over `0..items`, skewed by `theta` between 0 (even) and 1, both excluded. Takes time in proportion to `items`.
+    /// Over `0..items`, skewed by `theta` between 0 (even) and 1, both excluded. Takes time in proportion to
+    /// `items`.
     pub(crate) fn new(items: u64, theta: f64) -> Self {
         assert!(items > 0 && theta > 0.0 && theta < 1.0, "a zipfian over items, with 0 < theta < 1");
         let zeta = zeta(items, theta);

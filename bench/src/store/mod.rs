@@ -30,7 +30,8 @@ pub(crate) enum StoreCommand {
     MemoryOne(memory::OneArguments),
     /// CPU time of single map operations.
     Map(map::MapArguments),
-    /// Growth of each data command's CPU time with the size of its data. Fails if it exceeds what Redis documents.
+    /// Growth of each data command's CPU time with the size of its data. Fails if it exceeds what Redis
+    /// documents.
     Complexity(complexity::ComplexityArguments),
     /// Pause, write latency, memory and disk usage during a snapshot.
     Snapshot(snapshot::SnapshotArguments),

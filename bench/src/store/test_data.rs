@@ -76,8 +76,8 @@ pub(crate) fn apply(map: &mut TtlMap, mut entries: impl Iterator<Item = CommandB
 
 /// Returns a pseudo-random permutation of `0..count`.
 pub(crate) fn shuffled(count: u64, round: u64) -> impl Iterator<Item = u64> {
-    // A Feistel network over the next even power of two, walked until it falls below `count` (Black and Rogaway,
-    // "Ciphers with Arbitrary Finite Domains", 2002).
+    // A Feistel network over the next even power of two, walked until it falls below `count` (Black and
+    // Rogaway, "Ciphers with Arbitrary Finite Domains", 2002).
     let half_bits = u64::BITS.saturating_sub(count.leading_zeros()).div_ceil(2).max(1);
     let mask = (1_u64 << half_bits) - 1;
     let permute = move |number: u64| {

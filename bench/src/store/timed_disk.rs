@@ -24,8 +24,8 @@ pub(crate) struct Syncs {
     pub(crate) times: Histogram<u64>,
     /// Changes from one segment to the next.
     pub(crate) rotations: u64,
-    /// The longest time from the end of a segment's last sync to the end of the next one's first, with entries
-    /// waiting all the time if the load is a closed loop.
+    /// The longest time from the end of a segment's last sync to the end of the next one's first, with
+    /// entries waiting all the time if the load is a closed loop.
     pub(crate) rotation_max: Duration,
     last: Option<(u64, Instant)>,
     writer: Option<ThreadId>,

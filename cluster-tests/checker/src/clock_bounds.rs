@@ -6,7 +6,8 @@ pub struct Tolerances {
     /// How early a key may expire, in ms, in addition to clock drift.
     pub early_ms: Option<u64>,
     /// How long after its deadline a leader read may still return a key, in ms, in addition to clock drift.
-    /// Time without a leader counts towards TTLs, so this covers only the delay of the messages that carry the time.
+    /// Time without a leader counts towards TTLs, so this covers only the delay of the messages that carry
+    /// the time.
     pub late_ms: Option<u64>,
     /// Maximum clock drift, as a divisor: 5 means that clocks may run fast or slow by one fifth.
     pub drift_divisor: u64,
@@ -16,12 +17,12 @@ impl Tolerances {
     /// Checks group time only. For runs with clock jumps.
     pub const NONE: Self = Self { early_ms: None, late_ms: None, drift_divisor: 5 };
 
-    /// The documented limits for steady clocks: leases assume at most 20% drift, and a failover shifts group time
-    /// by less than 100 ms. A TTL may span several failovers.
+    /// The documented limits for steady clocks: leases assume at most 20% drift, and a failover shifts group
+    /// time by less than 100 ms. A TTL may span several failovers.
     pub const DOCUMENTED: Self = Self { early_ms: Some(100), late_ms: Some(300), drift_divisor: 5 };
 
-    /// The limits for slow links and drifting clocks. A failover then shifts group time by the delay of a message, or
-    /// after a restart by the difference between two wall clocks.
+    /// The limits for slow links and drifting clocks. A failover then shifts group time by the delay of a
+    /// message, or after a restart by the difference between two wall clocks.
     pub const WITH_DELAYS: Self = Self { early_ms: Some(1000), late_ms: Some(1000), drift_divisor: 5 };
 
     /// The maximum drift over a duration, in ms.

@@ -1,15 +1,16 @@
 //! Checks the failover promise: a leader change causes a pause, and no unknown outcome.
 //!
 //! The promise holds while the client's node reaches a working majority within the request timeout. A history
-//! does not show that, so the caller describes its faults as [`Impairment`]s. If the client's node does not fail,
-//! an unknown outcome is a violation in two cases:
+//! does not show that, so the caller describes its faults as [`Impairment`]s. If the client's node does not
+//! fail, an unknown outcome is a violation in two cases:
 //!
 //! - It is reported in the first half of the timeout. The node had time left to retry, even if there was no
 //!   majority at that moment. The second half is exempt because a leader refuses some writes shortly before
 //!   their deadline.
-//! - The faults left a working majority, nothing else delayed the request, and the request lasted long enough for a
-//!   failover. That is so if all failures concern one other node or its links, which leaves a majority in every group
-//!   of three or more voters. It is also so if only links failed, and any two nodes are at most one relay apart.
+//! - The faults left a working majority, nothing else delayed the request, and the request lasted long enough
+//!   for a failover. That is so if all failures concern one other node or its links, which leaves a majority
+//!   in every group of three or more voters. It is also so if only links failed, and any two nodes are at
+//!   most one relay apart.
 //!
 //! In the second case any other error is a violation too, also that of a read.
 
@@ -36,7 +37,8 @@ pub enum Effect {
     NodeFailure(u64),
     /// The link from one node to another is cut, or accepts no connections.
     LinkFailure(u64, u64),
-    /// The link from one node to another is slower than supported. Once that is detected, it counts as a failure.
+    /// The link from one node to another is slower than supported. Once that is detected, it counts as a
+    /// failure.
     SlowLink(u64, u64),
     /// Any request may time out, for example because a disk is slow.
     Delay,

@@ -1,5 +1,5 @@
-//! The model of one Pub/Sub channel while no node fails: a subscriber receives every message that is published after it has
-//! subscribed, once and in the order of its publisher, until it is disconnected.
+//! The model of one Pub/Sub channel while no node fails: a subscriber receives every message that is
+//! published after it has subscribed, once and in the order of its publisher, until it is disconnected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,12 +36,13 @@ pub enum Anomaly {
     Repeated,
     /// It arrived after a later message of its publisher.
     Reordered,
-    /// It never arrived, although the subscriber stayed connected or received a later message of its publisher.
+    /// It never arrived, although the subscriber stayed connected or received a later message of its
+    /// publisher.
     Missed,
 }
 
-/// Checks a subscription against all messages of its channel, which are in the order of their calls. Returns each message
-/// that has an anomaly.
+/// Checks a subscription against all messages of its channel, which are in the order of their calls. Returns
+/// each message that has an anomaly.
 pub fn check<'a>(published: &'a [Published], subscription: &'a Subscription) -> Vec<(Anomaly, &'a str)> {
     let indexes: BTreeMap<&str, usize> = published.iter().map(|one| one.message.as_str()).zip(0..).collect();
     let mut anomalies = Vec::new();

@@ -187,7 +187,8 @@ fn counted_list(command: &str) -> Option<(usize, &'static str)> {
     }
 }
 
-/// Returns valid last arguments for a command that needs special ones, and the number of arguments before them.
+/// Returns valid last arguments for a command that needs special ones, and the number of arguments before
+/// them.
 fn required_tail(command: &str) -> Option<(usize, &'static str)> {
     match command {
         "cache.absent" => Some((1, "PX 1000")),

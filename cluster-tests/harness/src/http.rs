@@ -1,6 +1,7 @@
 //! An HTTP/1.1 client with persistent connections that tracks whether a request may have reached the server.
 //!
-//! Requests are never resent. A request is [`SendError::NotSent`] only if none of its bytes can have been sent.
+//! Requests are never resent. A request is [`SendError::NotSent`] only if none of its bytes can have been
+//! sent.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

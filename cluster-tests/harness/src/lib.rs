@@ -12,8 +12,8 @@
 //! - [`failover`]: checks that clients do not notice the failure of a leader;
 //! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
 //! - [`admin`]: cluster status queries and membership changes;
-//! - [`workload`]: concurrent clients that record a history until stopped; [`fault_free_run`] runs them without
-//!   faults;
+//! - [`workload`]: concurrent clients that record a history until stopped; [`fault_free_run`] runs them
+//!   without faults;
 //! - [`report`]: human-readable fault timelines and run summaries.
 //!
 //! The nodes are separate processes, which the harness observes from outside, as clients and operators do.
@@ -41,7 +41,8 @@ pub mod seed;
 pub mod wait;
 pub mod workload;
 
-/// Returns `full` if the environment variable `FULL_TESTS` is set, as it is in `.ci/full`, and otherwise `short`.
+/// Returns `full` if the environment variable `FULL_TESTS` is set, as it is in `.ci/full`, and otherwise
+/// `short`.
 pub fn short_or_full<T>(short: T, full: T) -> T {
     if std::env::var_os("FULL_TESTS").is_some() { full } else { short }
 }

@@ -1,6 +1,6 @@
 //! A Redis protocol workload of list transactions across all groups, mixing scripts, `MULTI`, `MGET` and
-//! single commands. Pipelines combine them with `SET` and `MSET`. [`quorate_checker::transactions`] checks the
-//! history.
+//! single commands. Pipelines combine them with `SET` and `MSET`. [`quorate_checker::transactions`] checks
+//! the history.
 
 use std::net::SocketAddr;
 use std::path::Path;

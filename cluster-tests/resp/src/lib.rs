@@ -1,7 +1,8 @@
 //! The RESP client of the tests, the fuzzer and the benchmarks.
 //!
 //! [`Connection`] sends commands and reads replies. Callers that do their own I/O use [`push_command`] and
-//! [`Value::read`]. The crate shares no code with the server, so a protocol bug there cannot cancel itself out.
+//! [`Value::read`]. The crate shares no code with the server, so a protocol bug there cannot cancel itself
+//! out.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! Executes simulated operations through the Redis protocol's own paths: pipelines, and the reads of scripts and transactions.
+//! Executes simulated operations through the Redis protocol's own paths: pipelines, and the reads of scripts
+//! and transactions.
 
 use std::time::Duration;
 
@@ -57,7 +58,8 @@ async fn execute_pipeline(
     operations.iter().zip(written).map(|((_, input), written)| classify_write(input, written)).collect()
 }
 
-/// Returns a result for each write. Those after an early stop count as not applied, which the checkers verify.
+/// Returns a result for each write. Those after an early stop count as not applied, which the checkers
+/// verify.
 pub(crate) async fn write_pipeline(
     node: &ClusterNode,
     writes: &[Command],

@@ -12,7 +12,8 @@ use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::plan::{DurabilityMode, Fault, Plan};
 
-/// A failover may take this many of the longest election timeouts: the lease, an election, and two failed ones.
+/// A failover may take this many of the longest election timeouts: the lease, an election, and two failed
+/// ones.
 const FAILOVER_ELECTIONS: u64 = 4;
 /// The additional time for reconnections and retransmissions in a failover, in ns.
 const RECONNECT_NS: u64 = SECOND;
@@ -38,7 +39,8 @@ impl FailoverLog {
         match plan.durability {
             DurabilityMode::None => {}
             DurabilityMode::SemiSync => log.add(Effect::Exemption, 0, u64::MAX),
-            // The clients' namespace is `sync`, but its groups may wait for voters that have lost other writes.
+            // The clients' namespace is `sync`, but its groups may wait for voters that have lost other
+            // writes.
             DurabilityMode::Blackout | DurabilityMode::Async => log.add(Effect::Delay, 0, u64::MAX),
         }
         log
@@ -49,7 +51,8 @@ impl FailoverLog {
         match fault {
             Fault::SlowSync => self.add(Effect::Delay, now_ns, duration_ns),
             Fault::Transfer => self.add(Effect::Delay, now_ns, TRANSFER_NS),
-            // A group may be left with fewer than three voters, and an interrupted migration blocks its slots.
+            // A group may be left with fewer than three voters, and an interrupted migration blocks its
+            // slots.
             Fault::Members | Fault::MoveSlots | Fault::LostReplies => {
                 self.add(Effect::Delay, now_ns, u64::MAX)
             }

@@ -19,11 +19,12 @@ use crate::{liveness, operation_generator};
 const KIND: &str = "group-liveness";
 /// The request timeout, and the time to notice the failures, in ns.
 const DOWN_AFTER_NS: u64 = 7 * SECOND;
-/// The time in which the requests for a group that is down must fail, in addition to their round trips, in ns.
+/// The time in which the requests for a group that is down must fail, in addition to their round trips, in
+/// ns.
 const FAILS_WITHIN_NS: u64 = 100 * MS;
 
-/// Stops nodes of a healed cluster until a data group has no majority. If another still has one, every survivor must
-/// stay ready, serve that group, and refuse the requests for the lost ones at once.
+/// Stops nodes of a healed cluster until a data group has no majority. If another still has one, every
+/// survivor must stay ready, serve that group, and refuse the requests for the lost ones at once.
 pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     let Some(voters) = stable_voters(&run.cluster) else { return Ok(()) };
     let mut random = run.cluster.seed.stream("lost groups");

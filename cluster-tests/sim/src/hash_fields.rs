@@ -1,5 +1,5 @@
-//! Operations on hash fields. They are planned by the planners of the Redis commands, so the simulator proposes what the
-//! RESP server would.
+//! Operations on hash fields. They are planned by the planners of the Redis commands, so the simulator
+//! proposes what the RESP server would.
 
 use bytes::Bytes;
 use quorate_base::key::DEFAULT_NAMESPACE;

@@ -75,7 +75,8 @@ use self::trace::Trace;
 
 /// The stack size of a simulation thread, in bytes. Futures are large in debug builds.
 const STACK_BYTES: usize = 16 << 20;
-/// The real time after which a simulation counts as stuck if its time has not advanced. It includes the final checks.
+/// The real time after which a simulation counts as stuck if its time has not advanced. It includes the final
+/// checks.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Simulates one seed on a new thread of this process. If it is the first simulation in the process, its

@@ -187,8 +187,8 @@ fn retry_until_ok(run: &mut Run, number: u64, name: &str, input: &Input) -> Resu
     }
 }
 
-/// Executes an operation on each of these keys at each of these nodes, all at the same time, and records them in the
-/// history. Returns the results, each with its node.
+/// Executes an operation on each of these keys at each of these nodes, all at the same time, and records them
+/// in the history. Returns the results, each with its node.
 pub(crate) fn execute_at(
     run: &mut Run,
     nodes: &[u64],

@@ -1,7 +1,9 @@
-//! Checks that a connected majority makes progress while all other faults remain for good, like the liveness mode of
-//! TigerBeetle's simulator (<https://tigerbeetle.com/blog/2023-07-06-simulation-testing-for-liveness>).
+//! Checks that a connected majority makes progress while all other faults remain for good, like the liveness
+//! mode of TigerBeetle's simulator
+//! (<https://tigerbeetle.com/blog/2023-07-06-simulation-testing-for-liveness>).
 //!
-//! Healing everything before checking liveness would hide each outage that lasts exactly as long as its fault.
+//! Healing everything before checking liveness would hide each outage that lasts exactly as long as its
+//! fault.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +23,12 @@ const KIND: &str = "majority-liveness";
 const ADAPTED_WITHIN_NS: u64 = 10 * SECOND;
 /// The pause before each round of operations, in ns. It outlasts a lease, which steady writes would renew.
 const IDLE_NS: u64 = 1200 * MS;
-/// A leader must have been replaced if its round trip to a quorum exceeds this, in ns, and twice that of the majority.
+/// A leader must have been replaced if its round trip to a quorum exceeds this, in ns, and twice that of the
+/// majority.
 const LEADER_ROUND_TRIP_MAX_NS: u64 = 350 * MS;
 
-/// Requires that after [`ADAPTED_WITHIN_NS`], every node that reaches a majority reads and writes in every group without
-/// an error, and that no leader is slow or changes.
+/// Requires that after [`ADAPTED_WITHIN_NS`], every node that reaches a majority reads and writes in every
+/// group without an error, and that no leader is slow or changes.
 pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     let Some(voters) = stable_voters(&run.cluster) else { return Ok(()) };
     let majority = run.nemesis.heal_only_a_majority(&mut run.cluster, &voters);

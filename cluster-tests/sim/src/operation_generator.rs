@@ -110,7 +110,8 @@ impl OperationGenerator {
     }
 
     fn write_field(&mut self, random: &mut StdRng) -> Input {
-        // The TTLs range from a few ms to the plan's, so that some expire between two writes and others outlast a fault.
+        // The TTLs range from a few ms to the plan's, so that some expire between two writes and others
+        // outlast a fault.
         let halvings: u32 = random.random_range(0..6);
         let ttl_ms_max: u64 = self.ttl_ms >> halvings;
         let ttl_ms = random.random_range(1..=ttl_ms_max.max(1));

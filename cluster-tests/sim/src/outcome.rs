@@ -21,9 +21,9 @@ pub struct Options {
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`, `majority-liveness`,
-    /// `group-liveness`, `staged-leak`, `backup`, `starvation`, `entry-count`, `redis-history`, `redis-error`, `stale-copy`,
-    /// `pubsub`, `coordinator`, `panic` or `stuck`.
+    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`,
+    /// `majority-liveness`, `group-liveness`, `staged-leak`, `backup`, `starvation`, `entry-count`,
+    /// `redis-history`, `redis-error`, `stale-copy`, `pubsub`, `coordinator`, `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.
     pub detail: String,

@@ -92,10 +92,11 @@ pub enum Fault {
     LonelyLeader,
     /// A leader is isolated and the others lose power. It returns after they have stopped waiting for it.
     LateSurvivor,
-    /// A node loses the replies to writes that were committed. It retries them after a leader change, a restart
-    /// from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
+    /// A node loses the replies to writes that were committed. It retries them after a leader change, a
+    /// restart from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
     LostReplies,
-    /// The leader and enough other processes for a majority are killed, and stay down for longer than most TTLs.
+    /// The leader and enough other processes for a majority are killed, and stay down for longer than most
+    /// TTLs.
     Outage,
 }
 
@@ -145,7 +146,8 @@ pub enum CacheLimit {
 pub enum Script {
     /// A leader's log or snapshot store fails while requests wait at that node.
     FailedLeader,
-    /// A group's first candidate gets the votes of the others, and loses its disk before it has sent them an entry.
+    /// A group's first candidate gets the votes of the others, and loses its disk before it has sent them an
+    /// entry.
     LostCandidate,
 }
 
@@ -214,7 +216,8 @@ pub struct Plan {
     pub txn_clients: u64,
     /// The percentage of those clients' requests that are pipelines.
     pub pipeline_percent: u32,
-    /// Whether commits have their entries counted, are sometimes delegated, run beside backups, and are checked for starvation.
+    /// Whether commits have their entries counted, are sometimes delegated, run beside backups, and are
+    /// checked for starvation.
     pub checks_commits: bool,
     /// The size of the chunks in which nodes send large values, in bytes.
     pub chunk_bytes: usize,
@@ -318,7 +321,8 @@ fn faults(random: &mut StdRng) -> Vec<Fault> {
 }
 
 impl Plan {
-    /// Replaces the clients with those of the Redis server. Their runs are short, and have frequent faults of the same kinds.
+    /// Replaces the clients with those of the Redis server. Their runs are short, and have frequent faults of
+    /// the same kinds.
     pub(crate) fn for_redis(self, seed: Seed) -> Self {
         let random = &mut seed.stream("redis plan");
         let limits = [CacheLimit::None, CacheLimit::None, CacheLimit::Namespace, CacheLimit::Node];

@@ -40,7 +40,8 @@ pub enum Profile {
     Idle,
     /// Cross-group transactions over three groups and few keys, with leader changes and snapshots.
     Transactions,
-    /// Cross-group commits whose coordinators crash or lose their replies, beside slot migrations and backups.
+    /// Cross-group commits whose coordinators crash or lose their replies, beside slot migrations and
+    /// backups.
     Commits,
     /// Continuous slot migrations, with leader changes.
     Slots,
@@ -55,22 +56,25 @@ pub enum Profile {
     Async,
     /// Mostly one failed node at a time, for longer than a request timeout, so that writes may not time out.
     Failover,
-    /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots, or
-    /// a slot migration.
+    /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots,
+    /// or a slot migration.
     Retries,
     /// Pipelines of reads, writes and transactions on few keys, with slow links, leader changes and slot
     /// migrations.
     Pipelines,
-    /// Linearizable reads at every node next to writes, with slow links, partitions, pauses and slot migrations.
+    /// Linearizable reads at every node next to writes, with slow links, partitions, pauses and slot
+    /// migrations.
     FollowerReads,
-    /// Values that span many small chunks are written, copied between groups and migrated, with crashes, partitions,
-    /// leader changes and snapshots.
+    /// Values that span many small chunks are written, copied between groups and migrated, with crashes,
+    /// partitions, leader changes and snapshots.
     Chunks,
     /// Default timings, with links that stay cut or slow for good while a majority must serve.
     Liveness,
-    /// A majority or all nodes are down for longer than the TTLs, which are read by commands, scripts and transactions.
+    /// A majority or all nodes are down for longer than the TTLs, which are read by commands, scripts and
+    /// transactions.
     Outages,
-    /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the generated faults.
+    /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the
+    /// generated faults.
     Redis,
     /// Scripted: a leader's log or snapshot store fails while requests wait at that node.
     FailedLeader,
@@ -92,13 +96,15 @@ pub enum Profile {
     CoordinatorChange,
     /// Scenario: the coordinator is killed during a round. With odd seeds it loses power.
     CoordinatorCrash,
-    /// Scenario: the coordinator is killed while all kinds of transactions compete for a few keys on slow machines.
+    /// Scenario: the coordinator is killed while all kinds of transactions compete for a few keys on slow
+    /// machines.
     ContendedCrash,
     /// Scenario: a group loses its quorum during a round. With odd seeds its leader survives.
     LostQuorum,
     /// Scenario: the disk of a leader stops responding.
     StalledDisk,
-    /// Any faults, on five nodes with three replicas of each group. With even seeds, some groups finally lose their quorum.
+    /// Any faults, on five nodes with three replicas of each group. With even seeds, some groups finally lose
+    /// their quorum.
     FiveNodes,
 }
 
@@ -429,7 +435,8 @@ impl Plan {
                 fault_duration_ns: 1000 * MS,
                 ..three
             },
-            // A slow link delays a follower's entries and read index responses while the others commit writes.
+            // A slow link delays a follower's entries and read index responses while the others commit
+            // writes.
             Profile::FollowerReads => Self {
                 faults: vec![
                     Fault::SlowLink,

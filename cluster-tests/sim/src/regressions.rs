@@ -1,7 +1,7 @@
 //! The faults of regression tests, as scripts.
 //!
-//! A seed that once found a bug produces other events after any change to the code, and then passes without testing
-//! anything. A script waits for the state that the bug needs, and fails if that state does not occur.
+//! A seed that once found a bug produces other events after any change to the code, and then passes without
+//! testing anything. A script waits for the state that the bug needs, and fails if that state does not occur.
 
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -78,8 +78,8 @@ pub(crate) fn configure(run: &mut Run) -> Result<(), Violation> {
 }
 
 impl Cluster {
-    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], the voters that may have lost
-    /// entries must remain a minority in each group.
+    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], the voters that may
+    /// have lost entries must remain a minority in each group.
     pub(crate) fn may_lose_power(&self, number: u64) -> bool {
         let stays_minority = |group| {
             let forgot = |voter: &&u64| **voter == number || self.machines[voter].may_have_forgotten(group);

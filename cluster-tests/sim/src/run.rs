@@ -1,5 +1,5 @@
-//! The phases of one simulation: inject faults while checking safety, check liveness with only a majority healed and
-//! then with all faults healed, and check the clients' history.
+//! The phases of one simulation: inject faults while checking safety, check liveness with only a majority
+//! healed and then with all faults healed, and check the clients' history.
 
 use std::path::Path;
 
@@ -73,7 +73,8 @@ impl Run {
         group_liveness::check(self)?;
         check_history(&self.cluster.history, &self.cluster.plan)?;
         self.cluster.transactions.check()?;
-        // A bug that damages chunks also fails large writes. The history describes it better, so it is checked first.
+        // A bug that damages chunks also fails large writes. The history describes it better, so it is
+        // checked first.
         check_transfers(self)?;
         self.cluster.failover.timeline.leader_changes = std::mem::take(&mut self.observer.leader_changes);
         self.cluster.failover.check()

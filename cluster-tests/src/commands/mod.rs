@@ -42,7 +42,8 @@ pub(crate) struct Verify {
     /// Random seed. Default: a random one.
     #[arg(long)]
     seed: Option<u64>,
-    /// Directory for the report, the histories and the logs. Default: a new temporary directory, which is kept.
+    /// Directory for the report, the histories and the logs. Default: a new temporary directory, which is
+    /// kept.
     #[arg(long)]
     out: Option<PathBuf>,
 }

@@ -28,7 +28,8 @@ const INCREMENT_ARGUMENTS: &str = "for _, key in ipairs(ARGV) do redis.call('INC
 /// The commands that a client sends at once.
 type Request<'a> = Vec<Vec<&'a str>>;
 
-/// Links are so slow that the time of a request shows how many it has crossed. Each repeats its predecessor's keys.
+/// Links are so slow that the time of a request shows how many it has crossed. Each repeats its predecessor's
+/// keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, /dev/net/tun and ip"]
 async fn commit_takes_three_round_trips_and_a_script_four() -> anyhow::Result<()> {

@@ -13,7 +13,8 @@ use crate::support::{
     with_cluster,
 };
 
-/// The node that has the last copy, the one whose old disk image is restored, and the one that misses the writes.
+/// The node that has the last copy, the one whose old disk image is restored, and the one that misses the
+/// writes.
 const NODES: [u64; 3] = [1, 2, 3];
 const INCREMENTS: i64 = 50;
 
@@ -71,7 +72,8 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
     .await
 }
 
-/// The leader that sends the snapshot was elected long after the lost entries, and its log no longer shows the difference.
+/// The leader that sends the snapshot was elected long after the lost entries, and its log no longer shows
+/// the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
@@ -102,7 +104,8 @@ async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
     .await
 }
 
-/// Makes two nodes acknowledge increments, and restores one of them from an older image. The other stays down.
+/// Makes two nodes acknowledge increments, and restores one of them from an older image. The other stays
+/// down.
 async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let [intact, restored, absent] = NODES;
     let data_dir = cluster.data_dir(restored);

@@ -1,6 +1,7 @@
 //! Integration tests with real processes: faults, membership, expiry and the CLI.
 //!
-//! At most two clusters run at a time. `cluster-tests/README.md` explains how to run one and interpret a failure.
+//! At most two clusters run at a time. `cluster-tests/README.md` explains how to run one and interpret a
+//! failure.
 
 mod addresses;
 mod cli;

@@ -16,8 +16,8 @@ use crate::support::{FAILOVER_MAX, redis, resp_address, with_cluster};
 const TTL_MS: u64 = 1500;
 /// Longer than the TTL and the checker's tolerance.
 const OUTAGE: Duration = Duration::from_millis(2500);
-/// The ways to write and read a value with a TTL. Each has its own outage, because one read expires all due keys.
-/// In a short run, each of the two tests takes half of them.
+/// The ways to write and read a value with a TTL. Each has its own outage, because one read expires all due
+/// keys. In a short run, each of the two tests takes half of them.
 const CASES: [(&str, &[&str]); 4] = [
     ("SET token x PX", &["GET token"]),
     ("SET token x PX", &["EVAL return(redis.call('GET',KEYS[1])) 1 token"]),
@@ -117,7 +117,8 @@ impl History {
     ) -> anyhow::Result<()> {
         tokio::time::sleep(OUTAGE).await;
         start.iter().try_for_each(|&id| cluster.start(id))?;
-        // A script reads the local replica only if that is ready, and would otherwise hide a bug in its validation.
+        // A script reads the local replica only if that is ready, and would otherwise hide a bug in its
+        // validation.
         cluster.ready().await?;
         let node = resp_address(cluster, reader)?;
         let succeeded = wait::until("a read succeeds", FAILOVER_MAX, async || {

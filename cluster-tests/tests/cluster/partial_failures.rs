@@ -1,4 +1,5 @@
-//! The cluster stays available while a node is slow or partly cut off, and health checks report a node that cannot serve.
+//! The cluster stays available while a node is slow or partly cut off, and health checks report a node that
+//! cannot serve.
 //!
 //! The faults are never healed. Each test prints its errors and its longest pause.
 
@@ -151,7 +152,8 @@ async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> 
             let info = redis(node, &["INFO persistence"]).await?;
             anyhow::Ok(info.bulk_text().context("INFO has failed")?.contains("loading:1"))
         };
-        // The node samples its availability, and would not notice that it has served for only a moment since its start.
+        // The node samples its availability, and would not notice that it has served for only a moment since
+        // its start.
         redis(node, &["SET served yes PX 600"]).await?;
         wait::until("the node has served for a while", FAILOVER_MAX, async || {
             redis(node, &["GET served"]).await.ok().filter(|reply| *reply == Value::Null)

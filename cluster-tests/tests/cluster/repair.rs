@@ -3,7 +3,8 @@
 use quorate_harness::cluster::TEST_TIMEOUT;
 use quorate_harness::repair::Plan;
 
-/// The writes are more than half of the transfer rate, and fill many times `--snapshot-log` during the transfer.
+/// The writes are more than half of the transfer rate, and fill many times `--snapshot-log` during the
+/// transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "load: keeps every core busy"]
 async fn node_of_a_full_cache_is_replaced_with_one_transfer() -> anyhow::Result<()> {

@@ -50,7 +50,8 @@ pub(crate) async fn set_eventually(node: SocketAddr, key: &str, value: &str) -> 
     wait::until("a write is acknowledged", FAILOVER_MAX, async || set(node, key, value).await.ok()).await
 }
 
-/// Waits until every data group has acknowledged a write through `node`. A count of all writes would hide a group that is stuck.
+/// Waits until every data group has acknowledged a write through `node`. A count of all writes would hide a
+/// group that is stuck.
 pub(crate) async fn every_group_takes_writes(node: SocketAddr) -> anyhow::Result<()> {
     let writes = admin::cluster(node).await?.slots.into_iter().map(async |range| {
         let mut keys = (0..u32::MAX).map(|number| format!("probe-{number}"));

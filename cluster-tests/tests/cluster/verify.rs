@@ -23,7 +23,8 @@ async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
         // The target directory may be in root's home, which other users cannot read.
         for program in &mut programs {
             let copy = copies.path().join(program.file_name().context("the binary has no name")?);
-            // A process that another test forks would inherit our open file, and make it impossible to execute.
+            // A process that another test forks would inherit our open file, and make it impossible to
+            // execute.
             ensure!(Command::new("install").arg(&program).arg(&copy).status()?.success(), "copy a binary");
             *program = copy;
         }

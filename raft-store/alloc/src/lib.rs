@@ -35,8 +35,8 @@ pub use self::search_path::clear_search_path;
 /// freed.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const LARGE_BLOCK_BYTES: usize = 128 << 10;
-/// The trim threshold: the most free bytes that are retained at the end of a heap. With less, buffer churn costs
-/// 25% more CPU time per 100 KB value.
+/// The trim threshold: the most free bytes that are retained at the end of a heap. With less, buffer churn
+/// costs 25% more CPU time per 100 KB value.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const HEAP_END_BYTES_MAX: usize = 8 << 20;
 /// The amount by which a heap grows.
@@ -45,9 +45,10 @@ const HEAP_STEP_BYTES: usize = 1 << 20;
 
 /// Tunes the allocator. A server calls this before it starts other threads.
 ///
-/// The pool of large blocks and the end of each heap retain at most `cache_bytes` of freed memory. `heaps_max`
-/// limits the number of glibc's arenas. Memory that is freed in one arena is useless to the threads of the others,
-/// so a map that loader threads have built would take up to twice its size while requests replace its entries.
+/// The pool of large blocks and the end of each heap retain at most `cache_bytes` of freed memory.
+/// `heaps_max` limits the number of glibc's arenas. Memory that is freed in one arena is useless to the
+/// threads of the others, so a map that loader threads have built would take up to twice its size while
+/// requests replace its entries.
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), expect(unused_variables))]
 pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -62,8 +63,8 @@ pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>) {
     }
 }
 
-/// Returns the bytes that [`Allocator`] has handed out or caches. Unlike the resident size, they decrease as soon
-/// as memory is freed. Returns 0 if the process uses another allocator.
+/// Returns the bytes that [`Allocator`] has handed out or caches. Unlike the resident size, they decrease as
+/// soon as memory is freed. Returns 0 if the process uses another allocator.
 pub fn allocated_bytes() -> u64 {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if !runs_inline() {

@@ -60,7 +60,8 @@ impl BlockPool {
         recently_used: false,
     };
 
-    /// Takes the newest of the blocks that are nearest to this size, unless it is over a quarter larger or smaller.
+    /// Takes the newest of the blocks that are nearest to this size, unless it is over a quarter larger or
+    /// smaller.
     fn take(&mut self, bytes: usize) -> Option<PooledBlock> {
         let distance = |at: &usize| match self.blocks[*at].bytes {
             has if fits(has, bytes) => 0,
@@ -156,7 +157,8 @@ fn is_small(layout: Layout) -> bool {
     layout.size() <= thread_cache::BYTES_MAX && layout.align() <= MALLOC_ALIGN
 }
 
-/// The slow path of [`GlobalAlloc::alloc`], with its contract. It is a call, so that the fast path saves no registers.
+/// The slow path of [`GlobalAlloc::alloc`], with its contract. It is a call, so that the fast path saves no
+/// registers.
 #[inline(never)]
 unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     if layout.align() > MALLOC_ALIGN {
@@ -182,8 +184,8 @@ unsafe fn dealloc_uncached(start: *mut u8, layout: Layout) {
 }
 
 // SAFETY: blocks that need more alignment than `malloc` provides are handled entirely by `System`. All others
-// are from `malloc`, have at least the requested size as rounded by `thread_cache`, and are either in use or pooled,
-// never both.
+// are from `malloc`, have at least the requested size as rounded by `thread_cache`, and are either in use or
+// pooled, never both.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -131,8 +131,8 @@ pub(crate) unsafe fn add(start: *mut u8, bytes: usize) -> bool {
     CACHE.with(|cache| unsafe { cache.add(start, class_for(bytes)) })
 }
 
-/// Gives this thread's cache its room, unless the thread is exiting. A cache has none at first, so that only this call
-/// pays for checking the thread's state.
+/// Gives this thread's cache its room, unless the thread is exiting. A cache has none at first, so that only
+/// this call pays for checking the thread's state.
 pub(crate) fn open() {
     let _ = OWNER.try_with(|_| ());
 }

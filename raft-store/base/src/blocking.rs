@@ -74,8 +74,8 @@ fn compute_threads() -> usize {
     (cores() / 2).clamp(COMPUTE_THREADS_MIN, COMPUTE_THREADS_MAX)
 }
 
-/// Runs CPU-bound work of a limited size for a client on a bounded number of threads, in FIFO order. If this future is dropped, the work
-/// or its result is freed in the background.
+/// Runs CPU-bound work of a limited size for a client on a bounded number of threads, in FIFO order. If this
+/// future is dropped, the work or its result is freed in the background.
 ///
 /// # Panics
 /// If the work panics.
@@ -125,8 +125,8 @@ impl<T: Send + 'static> Drop for FreeOnDrop<T> {
     }
 }
 
-/// Frees `value` in the background, because that may take long. Frees it at once if too many values are waiting, or if
-/// there is no runtime.
+/// Frees `value` in the background, because that may take long. Frees it at once if too many values are
+/// waiting, or if there is no runtime.
 pub fn free(value: impl Send + 'static) {
     static QUEUE: Semaphore = Semaphore::const_new(BACKGROUND_FREES_MAX);
     if Handle::try_current().is_err() {

@@ -45,7 +45,8 @@ pub enum KeyError {
     UnnamedLock,
 }
 
-/// The longest stored key that needs no allocation. With its length and its slot, it is as large as a longer one.
+/// The longest stored key that needs no allocation. With its length and its slot, it is as large as a longer
+/// one.
 const INLINE_BYTES_MAX: usize = 36;
 
 /// A namespace and a user key, ordered by namespace first.
@@ -112,7 +113,8 @@ impl Key {
     }
 
     /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
-    /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that its usage is known.
+    /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that
+    /// its usage is known.
     pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
         let user_key = [&b"{"[..], &tag_of(self.slot()), b"}", request].concat();
         Self::copy_of(owner | IDEMPOTENCY_RECORDS, &user_key, self.slot(), |parts| parts.concat().into())

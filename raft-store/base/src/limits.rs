@@ -4,14 +4,16 @@
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 /// Longest value an adapter accepts unless configured otherwise, in bytes.
 pub const VALUE_BYTES_MAX_DEFAULT: usize = VALUE_BYTES_CEILING;
-/// Longest string or element of a collection that the store itself accepts, in bytes, whatever the configuration says.
+/// Longest string or element of a collection that the store itself accepts, in bytes, whatever the
+/// configuration says.
 pub const VALUE_BYTES_CEILING: usize = 64 << 20;
-/// Longest value that is compressed, in bytes. Compressing or decompressing it stalls a thread of the event loop.
+/// Longest value that is compressed, in bytes. Compressing or decompressing it stalls a thread of the event
+/// loop.
 pub const COMPRESSED_VALUE_BYTES_MAX: usize = 8 << 20;
 /// The largest reply to one command or transaction, in bytes. It fits one value of the largest size.
 pub const REPLY_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
-/// A read that would process more bytes of a collection runs outside the map's lock and off the event loop. This is
-/// also the size of the pieces in which a large reply is sent.
+/// A read that would process more bytes of a collection runs outside the map's lock and off the event loop.
+/// This is also the size of the pieces in which a large reply is sent.
 pub const HEAVY_READ_BYTES: usize = 256 << 10;
 /// Like [`HEAVY_READ_BYTES`] for strings, whose bytes are cheaper to process.
 pub const HEAVY_STRING_BYTES: usize = 2 << 20;
@@ -19,29 +21,33 @@ pub const HEAVY_STRING_BYTES: usize = 2 << 20;
 pub const HEAVY_READ_ARGUMENTS: usize = 4096;
 /// The most elements in one piece of a streamed range.
 pub const RANGE_PIECE_ELEMENTS_MAX: usize = 4096;
-/// Heavy reads use half of the cores, but at least this many threads, so that one slow read does not delay all others.
+/// Heavy reads use half of the cores, but at least this many threads, so that one slow read does not delay
+/// all others.
 pub const COMPUTE_THREADS_MIN: usize = 2;
 /// The most threads for heavy reads. Each may be building a reply of [`REPLY_BYTES_MAX`].
 pub const COMPUTE_THREADS_MAX: usize = 8;
-/// The most heavy reads of collections that are in progress, each on a thread of its own. Most of them wait for a CPU.
+/// The most heavy reads of collections that are in progress, each on a thread of its own. Most of them wait
+/// for a CPU.
 pub const SLICED_JOBS_MAX: usize = 32;
-/// The steps after which such a read lets others use its CPU. A step is about one lookup, so this takes a few ms.
+/// The steps after which such a read lets others use its CPU. A step is about one lookup, so this takes a few
+/// ms.
 pub const SLICE_STEPS: u32 = 16_384;
-/// The slices after which a read counts as long. Only two long reads for each thread continue, which limits their memory.
+/// The slices after which a read counts as long. Only two long reads for each thread continue, which limits
+/// their memory.
 pub const SHORT_JOB_SLICES: u32 = 8;
 /// A value above this size is freed in the background, in bytes.
 pub const BACKGROUND_FREE_BYTES: usize = 256 << 10;
-/// The most values of one log entry, and the most tasks of a process, that wait to be freed in the background. Further
-/// ones are freed at once, which slows down their producer.
+/// The most values of one log entry, and the most tasks of a process, that wait to be freed in the
+/// background. Further ones are freed at once, which slows down their producer.
 pub const BACKGROUND_FREES_MAX: usize = 256;
-/// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty strings
-/// would be free.
+/// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty
+/// strings would be free.
 pub const REPLY_ELEMENT_OVERHEAD_BYTES: usize = 16;
-/// A `RESTORE` payload may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its size. A node decodes it,
-/// so the factor covers only what an uncompressed payload needs.
+/// A `RESTORE` payload may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its size. A node
+/// decodes it, so the factor covers only what an uncompressed payload needs.
 pub const RESTORE_EXPANSION_MAX: usize = 4;
-/// An RDB value that the command line imports may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its
-/// size. LZF expands by at most 132, and a sorted set stores each member twice.
+/// An RDB value that the command line imports may expand to [`VALUE_BYTES_CEILING`], or else to this multiple
+/// of its size. LZF expands by at most 132, and a sorted set stores each member twice.
 pub const IMPORT_EXPANSION_MAX: usize = 264;
 /// Longest content type kept with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
@@ -61,13 +67,14 @@ pub const IDEMPOTENCY_BYTES_MIN: u64 = 16 << 20;
 pub const IDEMPOTENCY_OWNER_BYTES_MIN: u64 = 256 << 10;
 /// In a large group, idempotency records may use 1/N of its bytes.
 pub const IDEMPOTENCY_SHARE_DIVISOR: u64 = 8;
-/// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's proposals
-/// until some are acknowledged. The log entry that reaches the limit may exceed it.
+/// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's
+/// proposals until some are acknowledged. The log entry that reaches the limit may exceed it.
 pub const SESSION_BYTES_MAX: usize = 16 << 20;
-/// The fewest bytes that a stored reply counts. The reply to a `Set` is always shorter, so a parallel replay knows
-/// the size of a session without computing replies.
+/// The fewest bytes that a stored reply counts. The reply to a `Set` is always shorter, so a parallel replay
+/// knows the size of a session without computing replies.
 pub const SESSION_REPLY_BYTES_MIN: usize = 64;
-/// How long a group stores replies for a silent sender, in ms of group time: twice the longest request timeout.
+/// How long a group stores replies for a silent sender, in ms of group time: twice the longest request
+/// timeout.
 pub const SESSION_TTL_MS: u64 = 120_000;
 /// The most incarnations of one node for which a group keeps a session.
 pub const SESSIONS_PER_NODE_MAX: usize = 8;
@@ -76,14 +83,15 @@ pub const INVALIDATIONS_MAX: usize = 100_000;
 /// The most bytes of prefixes and tags in a group's pending invalidations. They are stored in the snapshot
 /// header.
 pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
-/// The most bytes of keyspace events that the commit of a dry run carries. With more, it emits the events of the
-/// writes that it consists of.
+/// The most bytes of keyspace events that the commit of a dry run carries. With more, it emits the events of
+/// the writes that it consists of.
 pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
-/// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
-/// rejected and proposed again.
+/// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining
+/// commands are rejected and proposed again.
 pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
-/// The work after which a log entry defers its expensive commands, and that a transaction may do in addition to its
-/// two most expensive commands. Work is counted in bytes that are compared, copied or decompressed, at about 1 ns each.
+/// The work after which a log entry defers its expensive commands, and that a transaction may do in addition
+/// to its two most expensive commands. Work is counted in bytes that are compared, copied or decompressed, at
+/// about 1 ns each.
 pub const WORK_BYTES_MAX: usize = 32 << 20;
 /// The work of visiting one element of a collection, in addition to its length.
 pub const ELEMENT_WORK_BYTES: usize = 16;
@@ -93,19 +101,20 @@ pub const CHEAP_WORK_BYTES_MAX: usize = 16 << 10;
 pub const DECIMAL_WORK_BYTES: usize = 8 << 10;
 /// The most work of the reads that are executed under one lock of the map.
 pub const READ_WORK_BYTES_MAX: usize = 8 << 20;
-/// A name in a hash or set is hashed by this many bytes from each end, so that a lookup is fast beside a huge name.
+/// A name in a hash or set is hashed by this many bytes from each end, so that a lookup is fast beside a huge
+/// name.
 pub const HASHED_NAME_BYTES: usize = 512;
-/// The most stored bytes that a command with source keys, such as `SUNIONSTORE`, processes while the log is applied.
-/// A command that needs more runs on a worker thread of one node instead.
+/// The most stored bytes that a command with source keys, such as `SUNIONSTORE`, processes while the log is
+/// applied. A command that needs more runs on a worker thread of one node instead.
 pub const COMMAND_WORK_BYTES_MAX: usize = 2 << 20;
-/// The bytes that each member and key of a set operation counts towards [`COMMAND_WORK_BYTES_MAX`], in addition to its
-/// length.
+/// The bytes that each member and key of a set operation counts towards [`COMMAND_WORK_BYTES_MAX`], in
+/// addition to its length.
 pub const MEMBER_WORK_BYTES: usize = 256;
-/// The maximum total size of a group's prepared transactions in bytes, including keys and entries. Further ones wait,
-/// and a larger one is prepared alone.
+/// The maximum total size of a group's prepared transactions in bytes, including keys and entries. Further
+/// ones wait, and a larger one is prepared alone.
 pub const TXN_PREPARED_BYTES_MAX: usize = 48 << 20;
-/// The most bytes that a changed collection counts towards [`TXN_PREPARED_BYTES_MAX`]. Its write intent shares all
-/// unchanged pages with the stored collection.
+/// The most bytes that a changed collection counts towards [`TXN_PREPARED_BYTES_MAX`]. Its write intent
+/// shares all unchanged pages with the stored collection.
 pub const TXN_PREPARED_COLLECTION_BYTES_MAX: usize = 16 << 10;
 /// The most commit and abort records of cross-group transactions that a group stores.
 pub const TXNS_DECIDED_MAX: usize = 65_536;
@@ -132,13 +141,14 @@ pub const STAGED_VALUES_MAX: usize = 1024;
 pub const STAGED_IMPORTS_MAX: usize = STAGED_VALUES_MAX / 4;
 /// How long a group keeps a staged value after its latest chunk, in ms of group time.
 pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
-/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry with a larger
-/// version is imported nevertheless: otherwise one such import would make every later backup impossible to restore.
+/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry
+/// with a larger version is imported nevertheless: otherwise one such import would make every later backup
+/// impossible to restore.
 pub const IMPORTED_VERSION_MAX: u64 = 1 << 52;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
-/// The largest frame of a backup that a reader accepts, in bytes before compression. Pages are far smaller, but the
-/// header lists every namespace.
+/// The largest frame of a backup that a reader accepts, in bytes before compression. Pages are far smaller,
+/// but the header lists every namespace.
 pub const BACKUP_PAGE_BYTES_MAX: usize = 64 << 20;
 /// Longest text of a decimal number, in bytes, as in Redis.
 pub const FLOAT_TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
@@ -168,18 +178,20 @@ pub const EXPIRED_PENDING_SHARE: usize = 32;
 pub const EXPIRED_PENDING_REMOVED_MAX: usize = 2048;
 /// The most due hash fields that a log entry removes, besides those of the keys that its commands use.
 pub const EXPIRED_FIELDS_REMOVED_PER_ENTRY: usize = 4096;
-/// The most due hash fields that a log entry removes from the keys that its commands use. A command whose keys have more
-/// is retried in a later entry.
+/// The most due hash fields that a log entry removes from the keys that its commands use. A command whose
+/// keys have more is retried in a later entry.
 pub const EXPIRED_FIELDS_BEFORE_COMMANDS_MAX: usize = 16_384;
 /// How many more due fields a log entry removes for each of its commands.
 pub const EXPIRED_FIELDS_REMOVED_PER_COMMAND: usize = 16;
-/// The most hashes from which a log entry removes due fields. Each command adds [`EXPIRED_REMOVED_PER_COMMAND`].
+/// The most hashes from which a log entry removes due fields. Each command adds
+/// [`EXPIRED_REMOVED_PER_COMMAND`].
 pub const EXPIRED_HASHES_PER_ENTRY: usize = 1024;
 /// The most keys in one scan page, not counting further keys at the same position as the last one.
 pub const SCAN_KEYS_MAX: usize = 4096;
 /// The most entries that one scan page visits, whether or not it returns them. The map is locked meanwhile.
 pub const SCAN_VISITED_MAX: usize = 8192;
-/// A visited entry counts once more towards [`SCAN_VISITED_MAX`] for this many bytes of its key, which a scan hashes.
+/// A visited entry counts once more towards [`SCAN_VISITED_MAX`] for this many bytes of its key, which a scan
+/// hashes.
 pub const SCAN_VISIT_KEY_BYTES: usize = 512;
 /// The most bytes of keys and values in one scan page. The first value is returned whatever its size.
 pub const SCAN_BYTES_MAX: usize = 8 << 20;
@@ -189,8 +201,8 @@ pub const SCAN_BYTES_MAX: usize = 8 << 20;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
 /// The bytes of a string that a preview shows.
 pub const PREVIEW_BYTES: usize = 128;
-/// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk is
-/// a header with the invalidations. Large values span several chunks.
+/// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk
+/// is a header with the invalidations. Large values span several chunks.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);
 /// The size of one database value, in bytes. A longer chunk is split into pieces, because the database writes
 /// a value in one go, which stalls WAL syncs. Two pieces fit into one database slot, as two chunks do.
@@ -220,13 +232,14 @@ pub const SNAPSHOT_MEMORY_RATIO: u64 = 2;
 /// How many times a replica tries to install a received snapshot, a second apart, while the disk is full or
 /// the stored snapshot is corrupt.
 pub const SNAPSHOT_INSTALL_TRIES_MAX: u32 = 60;
-/// The most bytes of log entries replayed in one batch at startup. One more batch is decoded and one more read
-/// concurrently.
+/// The most bytes of log entries replayed in one batch at startup. One more batch is decoded and one more
+/// read concurrently.
 pub const REPLAY_BATCH_BYTES: u64 = 8 << 20;
-/// The bytes that one command may copy while a snapshot is written: the page of its key, and that of an evicted key.
+/// The bytes that one command may copy while a snapshot is written: the page of its key, and that of an
+/// evicted key.
 pub const COPIED_BYTES_PER_COMMAND: u64 = 8 << 10;
-/// The longest time for which one log entry waits for a snapshot to release memory, in ms. It is well below the time
-/// after which a leader that applies nothing steps down.
+/// The longest time for which one log entry waits for a snapshot to release memory, in ms. It is well below
+/// the time after which a leader that applies nothing steps down.
 pub const COPY_WAIT_MS_MAX: u64 = 2000;
 /// How often that entry checks the memory, in ms.
 pub const COPY_WAIT_POLL_MS: u64 = 2;
@@ -238,7 +251,8 @@ pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 pub const FREED_FOR_REUSE_BYTES: u64 = 72 << 20;
 /// The most groups in one cluster, including the meta group.
 pub const GROUPS_MAX: u32 = 1025;
-/// The most replicas of data groups on one node. Each has its own heartbeats, log budget and snapshot database.
+/// The most replicas of data groups on one node. Each has its own heartbeats, log budget and snapshot
+/// database.
 pub const REPLICAS_MAX: usize = 64;
 
 /// Maximum nesting depth of a collection reply from a peer. `XINFO STREAM FULL`, the deepest, has 8 levels.

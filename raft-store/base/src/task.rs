@@ -4,14 +4,14 @@ use std::pin::Pin;
 
 use tokio::task::JoinHandle;
 
-/// Like [`tokio::spawn`], at the cost of one more allocation. tokio compiles about 15 KB of code for each type of future
-/// that it spawns, and here all have the same type.
+/// Like [`tokio::spawn`], at the cost of one more allocation. tokio compiles about 15 KB of code for each
+/// type of future that it spawns, and here all have the same type.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_boxed(Box::pin(task))
 }
 
-/// Like [`spawn`], for a task that is spawned for each request. The future is built in its allocation, so a large one is
-/// not copied.
+/// Like [`spawn`], for a task that is spawned for each request. The future is built in its allocation, so a
+/// large one is not copied.
 pub fn spawn_with<F: Future<Output = ()> + Send + 'static>(build: impl FnOnce() -> F) -> JoinHandle<()> {
     let task: Box<F> = Box::write(Box::new_uninit(), build());
     spawn_boxed(Box::into_pin(task))

@@ -18,10 +18,11 @@
 //!   cannot fail.
 //! - A `Db` is not `Sync`, but can be cloned. Clones flush when dropped, so they are all dropped at once.
 //!   Each clone has its own cache, so there are few.
-//! - Opening a database creates 80 files, so idle databases are closed, and only opened to read or write their
-//!   snapshot. It also runs the machine-wide `sync` command twice, unless the process has cleared its `PATH`.
-//! - The next flush would write the large values of the last leaf again, because further keys join them. Empty
-//!   values are appended before a flush, so that the last leaf has only those.
+//! - Opening a database creates 80 files, so idle databases are closed, and only opened to read or write
+//!   their snapshot. It also runs the machine-wide `sync` command twice, unless the process has cleared its
+//!   `PATH`.
+//! - The next flush would write the large values of the last leaf again, because further keys join them.
+//!   Empty values are appended before a flush, so that the last leaf has only those.
 //! - Corruption can make sled panic. Panics are caught and converted to errors.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -166,7 +166,8 @@ impl VolumeBackend for SnapshotDir {
         if !path.exists() {
             return Ok(());
         }
-        // The volume is renamed first, and durably, because it must never be found with only some of its files.
+        // The volume is renamed first, and durably, because it must never be found with only some of its
+        // files.
         let unfinished = self.unfinished(volume)?;
         fs::rename(path, &unfinished)?;
         sync(&self.root)?;

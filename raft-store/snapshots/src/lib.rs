@@ -10,8 +10,8 @@
 //!   snapshots are unaffected.
 //! - Memory usage is bounded regardless of snapshot size.
 //!
-//! The databases are called volumes. A volume is append-only, and is deleted when its snapshot is neither current
-//! nor in use. No database lives long, so any problem in one is temporary.
+//! The databases are called volumes. A volume is append-only, and is deleted when its snapshot is neither
+//! current nor in use. No database lives long, so any problem in one is temporary.
 //!
 //! Chunks are opaque bytes: the store knows neither their format nor openraft.
 //!
@@ -262,8 +262,8 @@ impl SnapshotStore {
         Ok(was_there)
     }
 
-    /// Removes obsolete volumes and closes idle ones. `begin`, `commit` and `remove` also do this. A volume that
-    /// cannot be removed is retried by the next sweep.
+    /// Removes obsolete volumes and closes idle ones. `begin`, `commit` and `remove` also do this. A volume
+    /// that cannot be removed is retried by the next sweep.
     pub fn sweep(&self) -> Result<()> {
         let _changing = self.0.change_lock.lock();
         loop {
@@ -315,8 +315,8 @@ impl StoreState {
         self.volumes.values().filter(|volume| volume.group() == Some(group)).count()
     }
 
-    /// Returns a volume that has no reader or writer, and contains neither a current snapshot nor the record that hides
-    /// a removed one.
+    /// Returns a volume that has no reader or writer, and contains neither a current snapshot nor the record
+    /// that hides a removed one.
     fn obsolete_volume(&self) -> Option<Arc<Volume>> {
         let is_needed = |number: u64| {
             self.current.iter().any(|(&group, current)| {

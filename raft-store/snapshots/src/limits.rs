@@ -3,7 +3,8 @@
 /// The resources of a [`SnapshotStore`](crate::SnapshotStore). The default suits a machine with ample memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotLimits {
-    /// The most written bytes that all volumes keep in memory. Beyond this, a volume is closed to free its share.
+    /// The most written bytes that all volumes keep in memory. Beyond this, a volume is closed to free its
+    /// share.
     pub write_cache_bytes: usize,
     /// The same for the bytes that were read.
     pub read_cache_bytes: usize,
@@ -32,8 +33,8 @@ impl Default for SnapshotLimits {
     }
 }
 
-/// Returns the most disk space that a snapshot of `bytes` takes. sled stores values in slots of fixed sizes, which
-/// adds up to 50 %.
+/// Returns the most disk space that a snapshot of `bytes` takes. sled stores values in slots of fixed sizes,
+/// which adds up to 50 %.
 pub fn disk_bytes_for(bytes: u64) -> u64 {
     (bytes / 2).saturating_mul(3)
 }

@@ -170,7 +170,8 @@ impl StoredSnapshot {
         Ok(self.read(index)?.0)
     }
 
-    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys. Blocks on the disk.
+    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys.
+    /// Blocks on the disk.
     pub fn validate(&self, exempt: &[Key]) -> Result<()> {
         let mut validator = SnapshotValidator::new(exempt);
         let mut chunk = Vec::new();

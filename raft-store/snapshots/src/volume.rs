@@ -1,4 +1,5 @@
-//! A volume of the snapshot store: one sled database that contains one snapshot, or the record of its removal.
+//! A volume of the snapshot store: one sled database that contains one snapshot, or the record of its
+//! removal.
 //!
 //! The database is closed and lazily reopened to work around three sled behaviours:
 //! - sled keeps written data in memory until it is reopened. The database is closed when the total for all
@@ -61,7 +62,8 @@ impl Volume {
     }
 
     /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
-    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all volumes together exceed their limit.
+    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all volumes together exceed their
+    /// limit.
     pub(crate) fn get(&self, key: &[u8], cache_bytes_max: usize) -> Result<Option<Bytes>> {
         let value = self.read(|database| database.get(key))?;
         let bytes = value.as_ref().map_or(0, Bytes::len);

@@ -51,8 +51,8 @@ impl GroupLog {
         Self { log: log.clone(), group, submitted: watch::Sender::default(), skipped: Arc::default() }
     }
 
-    /// Returns a log that replaces these commands with no-ops whenever their entries are read. So the state machine and the
-    /// followers both receive the repaired entries, and the files are never rewritten.
+    /// Returns a log that replaces these commands with no-ops whenever their entries are read. So the state
+    /// machine and the followers both receive the repaired entries, and the files are never rewritten.
     pub fn skipping(self, commands: &[CommandAddress]) -> Self {
         let skipped = commands.iter().copied().filter(|address| address.group == self.group).collect();
         Self { skipped, ..self }

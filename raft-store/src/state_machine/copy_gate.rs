@@ -1,9 +1,9 @@
 //! Limits the memory that copy-on-write takes while a frozen map is read.
 //!
 //! Each write to a frozen map copies a page, so small writes can double the map's size before its snapshot is
-//! complete. The reader releases each page that it has passed. Near the memory limit, entries therefore wait until
-//! the reader has freed as much as they will copy. This happens on every replica, and changes only when an entry is
-//! applied.
+//! complete. The reader releases each page that it has passed. Near the memory limit, entries therefore wait
+//! until the reader has freed as much as they will copy. This happens on every replica, and changes only when
+//! an entry is applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,8 @@ use quorate_base::limits::{COPIED_BYTES_PER_COMMAND, COPY_WAIT_MS_MAX, COPY_WAIT
 
 use crate::types::TypeConfig;
 
-/// Delays log entries while the heap is too large for the pages that they would copy. All groups of a node share it.
+/// Delays log entries while the heap is too large for the pages that they would copy. All groups of a node
+/// share it.
 #[derive(Debug)]
 pub struct CopyGate {
     heap_bytes_max: u64,

@@ -95,7 +95,8 @@ pub(super) fn write(
     writer.finish(metadata)
 }
 
-/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid. Blocks on the disk.
+/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid.
+/// Blocks on the disk.
 pub(super) fn load(snapshot: &StoredSnapshot, readers: u32, exempt: &[Key]) -> io::Result<TtlMap> {
     snapshot::read(readers, snapshot.chunks(), exempt, |number, chunk| {
         Ok(snapshot.read_chunk_into(number, chunk)?)

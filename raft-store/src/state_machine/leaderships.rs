@@ -1,5 +1,6 @@
-//! The leaderships in a group's history, like Kafka's leader epoch cache. Snapshots keep them after the log is purged, so
-//! that a replica can check whether a snapshot continues its own history (`docs/design/recovery.md`).
+//! The leaderships in a group's history, like Kafka's leader epoch cache. Snapshots keep them after the log
+//! is purged, so that a replica can check whether a snapshot continues its own history
+//! (`docs/design/recovery.md`).
 
 use quorate_base::codec::{DecodeError, Decoder};
 

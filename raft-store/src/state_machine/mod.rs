@@ -361,7 +361,8 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
                 true => tokio::task::yield_now().await,
                 false => tokio::task::consume_budget().await,
             }
-            // Tests pause a replica by locking its map. A blocked worker would strand the task that it has woken last.
+            // Tests pause a replica by locking its map. A blocked worker would strand the task that it has
+            // woken last.
             #[cfg(feature = "simulation")]
             while self.map.try_upgradable_read().is_none() {
                 tokio::task::yield_now().await;
@@ -422,7 +423,8 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     }
 }
 
-/// Checks the indexes and counters of a map against its entries, unless there are so many that it would stall the replica.
+/// Checks the indexes and counters of a map against its entries, unless there are so many that it would stall
+/// the replica.
 fn debug_validate(map: &TtlMap) {
     const KEYS_MAX: u64 = 1000;
     if cfg!(debug_assertions) && map.stats().keys <= KEYS_MAX {

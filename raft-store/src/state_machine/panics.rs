@@ -1,5 +1,5 @@
-//! Converts a panic while the log is applied into an error that identifies the command. The error still stops the replica, because
-//! its map may be partly changed.
+//! Converts a panic while the log is applied into an error that identifies the command. The error still stops
+//! the replica, because its map may be partly changed.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -112,8 +112,8 @@ impl GroupStateMachine {
     }
 }
 
-/// Builds the state of a closed replica from its snapshot and its entire log, including entries that may be uncommitted. Calls
-/// `before` before each command. Writes nothing, and blocks the calling thread.
+/// Builds the state of a closed replica from its snapshot and its entire log, including entries that may be
+/// uncommitted. Calls `before` before each command. Writes nothing, and blocks the calling thread.
 ///
 /// # Errors
 /// If the log or the snapshot cannot be read, or if a command panics.
@@ -185,8 +185,8 @@ pub(super) type Loaded = (SnapshotId, TtlMap);
 pub struct SnapshotPreloads(Mutex<BTreeMap<GroupId, JoinHandle<Option<Loaded>>>>);
 
 impl SnapshotPreloads {
-    /// Begins to build the map of every group's current snapshot, as many at a time as the store allows. Needs
-    /// tokio's runtime.
+    /// Begins to build the map of every group's current snapshot, as many at a time as the store allows.
+    /// Needs tokio's runtime.
     pub fn begin(store: &SnapshotStore) -> Self {
         let permits = Arc::new(Semaphore::new(cores().min(store.limits().loads)));
         let readers = readers(store);

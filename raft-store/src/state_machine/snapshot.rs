@@ -27,7 +27,8 @@ pub fn snapshot_meta(snapshot: &StoredSnapshot) -> io::Result<SnapshotMeta> {
     Ok(snapshot_history(snapshot)?.0)
 }
 
-/// Returns the metadata of `snapshot`, and the leaderships that it covers. Fails if the stored metadata is invalid.
+/// Returns the metadata of `snapshot`, and the leaderships that it covers. Fails if the stored metadata is
+/// invalid.
 pub fn snapshot_history(snapshot: &StoredSnapshot) -> io::Result<(SnapshotMeta, Leaderships)> {
     read(snapshot.metadata()).map_err(|error| {
         let what = format!("cannot decode the metadata of {}: {error}", snapshot.id());

@@ -5,8 +5,9 @@
 pub enum Growth {
     /// The command stores nothing new, except for a deadline.
     None,
-    /// The command stores no new values, but may add pending entries to a stream or make a key longer. Clients need such
-    /// commands to free memory, so a full node accepts them until a small reserve is used up.
+    /// The command stores no new values, but may add pending entries to a stream or make a key longer.
+    /// Clients need such commands to free memory, so a full node accepts them until a small reserve is used
+    /// up.
     Metadata,
     /// The command may store new data. A full node rejects it.
     Data,

@@ -49,7 +49,8 @@ impl<'a> KeyRef<'a> {
         Key::new(self.namespace, self.user_key).expect("a stored key has a valid length")
     }
 
-    /// Copies the key, which is in `slot`. A long one is stored in `buffer`, which many keys share and which must be empty.
+    /// Copies the key, which is in `slot`. A long one is stored in `buffer`, which many keys share and which
+    /// must be empty.
     pub(crate) fn to_key_in(self, slot: Slot, buffer: &mut BytesMut) -> Key {
         Key::copy_of(self.namespace, self.user_key, slot, |parts| {
             for part in parts.iter() {

@@ -5,8 +5,8 @@
 //! copy-on-write view, which [`snapshot`] encodes while the map keeps changing.
 //!
 //! [`chunk`] transfers large values in pieces.
-//! [`collection`] implements the Redis collection types, [`reply_budget`] limits the size of replies, [`backup`] is
-//! the format of backups, and [`rdb`] is Redis's dump format.
+//! [`collection`] implements the Redis collection types, [`reply_budget`] limits the size of replies,
+//! [`backup`] is the format of backups, and [`rdb`] is Redis's dump format.
 //!
 //! This crate has no clock, randomness or I/O, and knows nothing of Raft. Time is data in the log, so the
 //! same log produces the same state on every replica.

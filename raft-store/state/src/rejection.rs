@@ -39,8 +39,8 @@ pub enum Rejection {
     /// The value, or the number to add to it, is not a decimal number.
     #[error("the value is not a decimal number")]
     NotAFloat,
-    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
-    /// proposed the command retries it.
+    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry.
+    /// The node that proposed the command retries it.
     #[error("the key is locked by a cross-group transaction")]
     Locked,
     /// The cross-group transaction was aborted before it could commit.
@@ -69,14 +69,14 @@ pub enum Rejection {
          request fewer elements or use smaller transactions"
     )]
     OverBudget,
-    /// The command or transaction would delay the log of every replica. The node that proposed it executes it as a dry run
-    /// instead, and commits the result.
+    /// The command or transaction would delay the log of every replica. The node that proposed it executes it
+    /// as a dry run instead, and commits the result.
     #[error(
         "the commands could process more than {WORK_BYTES_MAX} bytes of stored data in one step; split the transaction"
     )]
     TooCostly,
-    /// The group refused the whole proposal, because it stores too many replies for the sender, or because the
-    /// proposal is obsolete. A sender that still waits for it sends the commands again.
+    /// The group refused the whole proposal, because it stores too many replies for the sender, or because
+    /// the proposal is obsolete. A sender that still waits for it sends the commands again.
     #[error("too many replies are waiting to be acknowledged; retry later")]
     NotAdmitted,
 }

@@ -4,14 +4,15 @@
 //! therefore charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the
 //! first error.
 //!
-//! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`, the pending
-//! entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work up to the limit.
+//! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`,
+//! the pending entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work
+//! up to the limit.
 //!
-//! Work is what a command does with stored data without returning it, such as the search of `LREM`. A command cannot
-//! stop halfway, so its work is [estimated](crate::command::Command::work_bytes) before it starts.
+//! Work is what a command does with stored data without returning it, such as the search of `LREM`. A command
+//! cannot stop halfway, so its work is [estimated](crate::command::Command::work_bytes) before it starts.
 //!
-//! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every replica
-//! therefore rejects the same commands.
+//! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every
+//! replica therefore rejects the same commands.
 
 use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
 
@@ -30,7 +31,8 @@ pub struct ReplyTooLarge {
 pub struct ReplyBudget {
     limit_bytes: usize,
     used_bytes: usize,
-    /// What a failed charge raises `used_bytes` to, because the command has already done the work for those elements.
+    /// What a failed charge raises `used_bytes` to, because the command has already done the work for those
+    /// elements.
     reserved_bytes: usize,
     limits_work: bool,
     /// The work of the commands before the current one.
@@ -73,7 +75,8 @@ impl ReplyBudget {
     /// Like [`Self::record_work`], for a command with source keys that is about to process `bytes` of them.
     ///
     /// # Errors
-    /// [`Rejection::TooCostly`] if its work would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is counted in that case.
+    /// [`Rejection::TooCostly`] if its work would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is counted in
+    /// that case.
     pub(crate) fn charge_work(&mut self, bytes: usize) -> Result<(), Rejection> {
         let total = self.recorded_work_bytes.unwrap_or(0).saturating_add(bytes);
         if self.limits_work && total > COMMAND_WORK_BYTES_MAX {
@@ -110,7 +113,8 @@ impl ReplyBudget {
         if bytes == 0 { Ok(()) } else { self.charge(bytes) }
     }
 
-    /// Checks that `count` empty elements would fit, before they are selected. They count as charged if a later charge fails.
+    /// Checks that `count` empty elements would fit, before they are selected. They count as charged if a
+    /// later charge fails.
     ///
     /// # Errors
     /// If they would not fit.

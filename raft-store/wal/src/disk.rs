@@ -94,7 +94,8 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     dir.ancestors().skip(1).take(absent).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-/// Reports a lack of file descriptors as an exceeded quota, so that the log retries as it does on a full disk.
+/// Reports a lack of file descriptors as an exceeded quota, so that the log retries as it does on a full
+/// disk.
 fn retryable(error: io::Error) -> io::Error {
     use rustix::io::Errno;
     match Errno::from_io_error(&error) {

@@ -7,7 +7,8 @@ use quorate_base::GroupId;
 use crate::operation::{LogChange, LogOperation};
 use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};
 
-/// Returns the bytes reserved at the end of a segment for operations admitted by [`StalledQueue::push_or_bypass`].
+/// Returns the bytes reserved at the end of a segment for operations admitted by
+/// [`StalledQueue::push_or_bypass`].
 pub(crate) fn reserve(segment_bytes: u64) -> u64 {
     (segment_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
 }
@@ -29,8 +30,8 @@ pub(crate) struct StalledQueue {
 }
 
 impl StalledQueue {
-    /// Returns whether a group waits for more than its entries. It does nothing else until its vote or truncation is
-    /// durable, so it could not take the snapshot that ends the shortage.
+    /// Returns whether a group waits for more than its entries. It does nothing else until its vote or
+    /// truncation is durable, so it could not take the snapshot that ends the shortage.
     pub(crate) fn is_urgent(&self) -> bool {
         self.is_urgent
     }

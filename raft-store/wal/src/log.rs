@@ -152,8 +152,8 @@ impl SharedLog {
     }
 
     /// Returns whether a group may have lost deferred appends to a power loss or a failed sync. The flag
-    /// persists across restarts until [`Self::mark_recovered`] clears it. While it is set, the group's syncs are
-    /// not deferred.
+    /// persists across restarts until [`Self::mark_recovered`] clears it. While it is set, the group's syncs
+    /// are not deferred.
     pub fn may_have_lost_entries(&self, group: GroupId) -> bool {
         let memory = self.memory();
         memory.index.deferring().get(group).is_some_and(|boot| boot != memory.boot)
@@ -165,8 +165,9 @@ impl SharedLog {
         self.submit_and_wait(LogChange::Recovered { group }).await
     }
 
-    /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append, or on the seal of an idle log,
-    /// so after a crash the log may report an earlier committed entry, or none.
+    /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append,
+    /// or on the seal of an idle log, so after a crash the log may report an earlier committed entry, or
+    /// none.
     pub fn commit(&self, group: GroupId, id: EntryId) {
         if let Some(view) = self.memory().view.groups.get_mut(&group) {
             view.committed = Some(id);
@@ -295,7 +296,8 @@ impl SharedLog {
         self.memory().cache_bytes = Some(bytes);
     }
 
-    /// Sets the disk space that the log may use. Call it whenever the data or the free space may have changed.
+    /// Sets the disk space that the log may use. Call it whenever the data or the free space may have
+    /// changed.
     pub fn limit_space(&self, limits: SpaceLimits) {
         self.inner.shared.supply.limit_space(limits);
     }

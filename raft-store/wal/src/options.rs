@@ -13,7 +13,8 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 /// The maximum configurable segment size in bytes. With the append and queue limits, it keeps offsets within
 /// 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// The size of a log's first segment, unless all are smaller. Each further one doubles, so that an empty log is small.
+/// The size of a log's first segment, unless all are smaller. Each further one doubles, so that an empty log
+/// is small.
 const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
 /// The highest number of a segment. It fits into 32 bits, and lasts for 16 TiB of the smallest segments.
 pub(crate) const SEGMENT_NUMBER_MAX: u64 = u32::MAX as u64;
@@ -57,10 +58,11 @@ pub(crate) fn size_of_segment(segment: u64, segment_bytes: u64) -> u64 {
 /// The disk space that a log may use. It changes while the log is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SpaceLimits {
-    /// The free bytes that the log leaves for the snapshot which allows it to be purged. Appends wait rather than
-    /// use them. 0 lets the log fill the disk.
+    /// The free bytes that the log leaves for the snapshot which allows it to be purged. Appends wait rather
+    /// than use them. 0 lets the log fill the disk.
     pub kept_free_bytes: u64,
-    /// The bytes of obsolete segments to keep for reuse. A log that grows again then need not fill new ones with zeros.
+    /// The bytes of obsolete segments to keep for reuse. A log that grows again then need not fill new ones
+    /// with zeros.
     pub spare_bytes: u64,
     /// Whether fewer than `kept_free_bytes` are free now.
     pub is_short: bool,

@@ -29,7 +29,8 @@ pub(crate) trait SegmentSource: Debug + Send {
     /// Retries preallocating the next segment, for sources without a thread.
     #[cfg(any(test, feature = "simulation"))]
     fn retry(&mut self) {}
-    /// Returns whether the next segment cannot be created, because the disk is full or the log is at its limit.
+    /// Returns whether the next segment cannot be created, because the disk is full or the log is at its
+    /// limit.
     fn is_full(&self) -> bool;
     /// Lets the next segment use the space that is kept free.
     fn overdraw(&mut self) {}
@@ -146,7 +147,8 @@ impl Preallocator {
             Ok(Some(file)) => {
                 state.ready = Some(file);
                 state.may_overdraw = false;
-                // The segment may receive new data before the limits are set again, and a snapshot needs half as much more.
+                // The segment may receive new data before the limits are set again, and a snapshot needs half
+                // as much more.
                 if state.limits.kept_free_bytes > 0 {
                     state.limits.kept_free_bytes += bytes + bytes / 2;
                 }

@@ -97,8 +97,8 @@ impl Writer {
         match self.write(memory, &mut operations) {
             Ok(()) => {
                 let mut completions = Completions::new(operations, None);
-                // A group that waits for queue capacity could not take the snapshot that ends the shortage. Raft limits
-                // the entries that are in flight.
+                // A group that waits for queue capacity could not take the snapshot that ends the shortage.
+                // Raft limits the entries that are in flight.
                 if self.stalled && self.source.is_full() {
                     completions.charged += memory.lock().waiting.take_charge();
                 }
@@ -189,8 +189,9 @@ impl Writer {
         }
     }
 
-    /// Frees the oldest segments of a log that lacks space, if their live entries fit into half of the reserve. A few
-    /// entries of an idle group would otherwise keep all later segments, which are removed only in order.
+    /// Frees the oldest segments of a log that lacks space, if their live entries fit into half of the
+    /// reserve. A few entries of an idle group would otherwise keep all later segments, which are removed
+    /// only in order.
     fn relocate_into_reserve(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
         let kept_for_votes = disk_full::reserve(self.options.segment_bytes) / 2;
         while self.source.is_full() {
@@ -293,10 +294,10 @@ impl Writer {
         Ok(true)
     }
 
-    /// Writes a batch without entries, with the commit records that no append has carried. It proves that the previous batch was durable, so later corruption of that
-    /// batch is not mistaken for a torn write. Also evicts expired entries from the cache, since the log is
-    /// idle. Does nothing if the log is already sealed or out of space. An error fails the log permanently,
-    /// along with any queued operations.
+    /// Writes a batch without entries, with the commit records that no append has carried. It proves that the
+    /// previous batch was durable, so later corruption of that batch is not mistaken for a torn write. Also
+    /// evicts expired entries from the cache, since the log is idle. Does nothing if the log is already
+    /// sealed or out of space. An error fails the log permanently, along with any queued operations.
     pub(crate) fn seal(&mut self, memory: &Mutex<WalState>) -> Completions {
         if self.is_sealed() || memory.lock().failure.is_some() {
             return Completions::default();
@@ -391,8 +392,8 @@ impl Writer {
         batch
     }
 
-    /// Writes the batch, and syncs it unless that is deferred. Returns its effects, the number of bytes written,
-    /// and the time of the sync in ns.
+    /// Writes the batch, and syncs it unless that is deferred. Returns its effects, the number of bytes
+    /// written, and the time of the sync in ns.
     fn commit(
         &mut self,
         mut batch: LogBatch,

@@ -49,7 +49,8 @@ pub fn parse(
 
 /// Applies `requirepass`, unless `users` gives `default` passwords of its own.
 ///
-/// Redis ignores `requirepass` beside an ACL file, which can leave a server open although its operator set a password.
+/// Redis ignores `requirepass` beside an ACL file, which can leave a server open although its operator set a
+/// password.
 pub fn require_password(users: &mut Vec<User>, password: &[u8]) {
     if !users.iter().any(|user| user.name() == DEFAULT_USER) {
         users.push(User::redis_default());

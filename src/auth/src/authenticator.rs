@@ -1,9 +1,10 @@
 //! The authenticator: verifies clients locally, for both protocols.
 //!
-//! The node passes in the user registry whenever it changes, and reports when a quorum has confirmed that it is current.
-//! Without a confirmation within `USERS_UNCONFIRMED_MAX`, no user of the registry is accepted; otherwise a partitioned
-//! node would accept deleted users indefinitely. The root token needs no confirmation, and neither does a user `default`
-//! that has never been changed, so that a cluster without passwords can be examined when it has no quorum.
+//! The node passes in the user registry whenever it changes, and reports when a quorum has confirmed that it
+//! is current. Without a confirmation within `USERS_UNCONFIRMED_MAX`, no user of the registry is accepted;
+//! otherwise a partitioned node would accept deleted users indefinitely. The root token needs no
+//! confirmation, and neither does a user `default` that has never been changed, so that a cluster without
+//! passwords can be examined when it has no quorum.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,8 +37,8 @@ pub struct Now {
     pub wall_ms: u64,
     /// Monotonic time in ms, used to rate-limit failures and to age the registry.
     pub boot_ms: u64,
-    /// Whether any registry that was confirmed once is accepted, however old. Metrics are read like that. Otherwise a node
-    /// that has lost its quorum could not report it, and the alert would stop firing.
+    /// Whether any registry that was confirmed once is accepted, however old. Metrics are read like that.
+    /// Otherwise a node that has lost its quorum could not report it, and the alert would stop firing.
     pub accepts_stale_users: bool,
 }
 
@@ -55,7 +56,8 @@ pub struct AuthenticatorOptions {
     pub root: Option<Secret>,
     /// Whether users with the flag `nopass` are refused (`--auth`).
     pub requires_passwords: bool,
-    /// Whether the node has reason to believe that `default` is changed, whatever an unconfirmed registry says.
+    /// Whether the node has reason to believe that `default` is changed, whatever an unconfirmed registry
+    /// says.
     pub expects_changed_default: bool,
     /// The setting `acl-pubsub-default`.
     pub has_all_channels: bool,
@@ -92,7 +94,8 @@ pub struct Authenticator {
     known: ArcSwap<KnownUsers>,
     /// A copy of the generation of `known`, which every batch of commands reads.
     generation: AtomicU64,
-    /// The registry of `known`. Its lock is held during updates, so that an older registry never replaces a newer one.
+    /// The registry of `known`. Its lock is held during updates, so that an older registry never replaces a
+    /// newer one.
     registry: watch::Sender<UserRegistry>,
     confirmed_boot_ms: AtomicU64,
     limiter: Mutex<Limiter>,
@@ -150,7 +153,8 @@ impl Authenticator {
         });
     }
 
-    /// Records that a quorum confirmed the installed registry, in response to a request sent at `requested_boot_ms`.
+    /// Records that a quorum confirmed the installed registry, in response to a request sent at
+    /// `requested_boot_ms`.
     pub fn confirm(&self, requested_boot_ms: u64) {
         if self.confirmed_boot_ms.swap(requested_boot_ms, Relaxed) == NEVER {
             self.registry.send_modify(|registry| self.install(self.version(), registry));
@@ -200,10 +204,12 @@ impl Authenticator {
         self.check_current(&caller, now).map(|()| caller)
     }
 
-    /// Verifies a password. Without a `name`, or with `default`, it may be a token, which identifies its user.
+    /// Verifies a password. Without a `name`, or with `default`, it may be a token, which identifies its
+    /// user.
     ///
     /// # Errors
-    /// The reason why the client is not accepted, or `Denied::Limited` after too many failures of its address.
+    /// The reason why the client is not accepted, or `Denied::Limited` after too many failures of its
+    /// address.
     pub fn authenticate(
         &self,
         name: Option<&[u8]>,
@@ -219,16 +225,17 @@ impl Authenticator {
         if let Some(root) = self.root.as_ref().filter(|root| has_password(root) && is_named(root)) {
             return Ok(known.sign_in(root, Basis::Root));
         }
-        // A token cannot be guessed, so it is exempt from the limit. Otherwise a client with a stale token would lock out
-        // all others behind its address.
+        // A token cannot be guessed, so it is exempt from the limit. Otherwise a client with a stale token
+        // would lock out all others behind its address.
         let token = token_id(password);
         if let Some(caller) =
             token.and_then(|id| known.caller(id)).filter(|user| has_password(user) && is_named(user))
         {
             return self.check_current(&caller, now).map(|()| caller);
         }
-        // A deleted token must not pass for the user `default` merely because that accepts any password. A cluster
-        // that has never had users accepts another cluster's token, which a mirror or a restore sends to both.
+        // A deleted token must not pass for the user `default` merely because that accepts any password. A
+        // cluster that has never had users accepts another cluster's token, which a mirror or a restore sends
+        // to both.
         let may_be_deleted = token.is_some() && known.version > 0;
         let is_accepted = |user: &Caller| has_password(user) || !may_be_deleted && self.is_open(user);
         let caller = known.caller_named(name).filter(is_accepted);
@@ -262,7 +269,8 @@ impl Authenticator {
         self.check_current(&caller, now).map(|()| caller)
     }
 
-    /// Returns the current form of a caller if the registry has changed since it signed in, and otherwise `None`.
+    /// Returns the current form of a caller if the registry has changed since it signed in, and otherwise
+    /// `None`.
     ///
     /// As in Redis, a client stays signed in when its user is disabled or gets another password.
     ///
@@ -279,7 +287,8 @@ impl Authenticator {
         fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
     }
 
-    /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only if that depends on the time.
+    /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only if that
+    /// depends on the time.
     ///
     /// # Errors
     /// The user has expired, or the registry is unconfirmed.
@@ -288,7 +297,8 @@ impl Authenticator {
         if caller.0.basis == Basis::Registry { self.check_current(caller, now()) } else { Ok(()) }
     }
 
-    /// Fails with [`Denied::Throttled`] if the user is over its rate limit. `now_ns` is called only if it has one.
+    /// Fails with [`Denied::Throttled`] if the user is over its rate limit. `now_ns` is called only if it has
+    /// one.
     #[inline]
     pub fn check_rate(&self, user: &User, now_ns: impl FnOnce() -> u64) -> Result<(), Denied> {
         let wait = user.operations_per_second.and_then(|_| self.rates.wait_ms(&user.id(), now_ns()));

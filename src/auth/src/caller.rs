@@ -104,7 +104,8 @@ impl Deref for Caller {
 }
 
 impl Caller {
-    /// Returns a caller that stays valid whatever the registry says, for commands that the node itself issues.
+    /// Returns a caller that stays valid whatever the registry says, for commands that the node itself
+    /// issues.
     pub fn unchecked(user: User) -> Self {
         let user = Arc::new(user);
         let disabled_commands = Arc::default();

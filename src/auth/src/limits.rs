@@ -27,13 +27,15 @@ pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 pub const AUTH_LOCKOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses whose failed authentication attempts are tracked.
 pub const AUTH_ADDRESSES_MAX: usize = 4096;
-/// Maximum number of different wrong passwords that one address may repeat without that counting as a failure.
+/// Maximum number of different wrong passwords that one address may repeat without that counting as a
+/// failure.
 pub const AUTH_REMEMBERED_MAX: usize = 32;
 /// Maximum number of entries of the ACL log, whatever `acllog-max-len` says.
 pub const ACL_LOG_ENTRIES_MAX: usize = 10_000;
 /// Longest text in an entry of the ACL log, in bytes. Longer ones are cut.
 pub const ACL_LOG_TEXT_BYTES_MAX: usize = 512;
-/// A denial is counted in an equal entry of the ACL log if that is among this many of the latest, as in Redis.
+/// A denial is counted in an equal entry of the ACL log if that is among this many of the latest, as in
+/// Redis.
 pub const ACL_LOG_GROUPED_ENTRIES: usize = 10;
 /// A denial is counted in an equal entry only if that was last updated within this time, as in Redis.
 pub const ACL_LOG_GROUPED_WITHIN: Duration = Duration::from_secs(60);

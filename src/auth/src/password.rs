@@ -1,10 +1,10 @@
 //! The hashes of passwords, and the generated passwords of tokens.
 //!
-//! The hash is an unsalted SHA-256, because the rule `#hash` of Redis's ACL files is. That protects a generated password,
-//! but not a weak one.
+//! The hash is an unsalted SHA-256, because the rule `#hash` of Redis's ACL files is. That protects a
+//! generated password, but not a weak one.
 //!
-//! The text of a token is `qrt_<id>_<secret>`. The id has 16 hexadecimal digits and identifies the user, so that the
-//! token alone authenticates. The secret has 32 random bytes in base64url.
+//! The text of a token is `qrt_<id>_<secret>`. The id has 16 hexadecimal digits and identifies the user, so
+//! that the token alone authenticates. The secret has 32 random bytes in base64url.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
 //! The user registry: all users of a cluster, as stored in the meta group, and who may change them.
 //!
-//! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more. Commands, keys
-//! and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant any of them.
+//! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more.
+//! Commands, keys and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant any
+//! of them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -43,8 +44,8 @@ impl UserRegistry {
         self.users.values()
     }
 
-    /// Returns the users that belong in an ACL file. That cannot express an expiry or a rate limit, and loading such a user
-    /// would lift them.
+    /// Returns the users that belong in an ACL file. That cannot express an expiry or a rate limit, and
+    /// loading such a user would lift them.
     pub fn for_file(&self) -> impl Iterator<Item = &User> {
         self.stored().filter(|user| user.expires_ms.is_none() && user.operations_per_second.is_none())
     }
@@ -61,12 +62,12 @@ impl UserRegistry {
         users.into_values().collect()
     }
 
-    /// Returns the user to which the next rules for this name apply, if there is one. The first change of `default` starts
-    /// without rights, so that neither a password nor `+@all` implies them.
+    /// Returns the user to which the next rules for this name apply, if there is one. The first change of
+    /// `default` starts without rights, so that neither a password nor `+@all` implies them.
     ///
     /// # Errors
-    /// If the user holds more than `caller`. That is checked before any rule is applied, because the error of a rule such
-    /// as `<password` would reveal whether the password is right.
+    /// If the user holds more than `caller`. That is checked before any rule is applied, because the error of
+    /// a rule such as `<password` would reveal whether the password is right.
     pub fn to_change(&self, caller: &User, name: &str) -> Result<Option<User>, RegistryError> {
         self.check_may_alter(caller, name)?;
         Ok(self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default)))
@@ -97,7 +98,8 @@ impl UserRegistry {
         Ok(self.users.remove(name).is_some())
     }
 
-    /// Replaces the users [of a file](Self::for_file) with others, on behalf of `caller`. As in Redis, a file without `default` resets it.
+    /// Replaces the users [of a file](Self::for_file) with others, on behalf of `caller`. As in Redis, a file
+    /// without `default` resets it.
     ///
     /// # Errors
     /// If the caller may not make one of the changes. The registry must then be discarded.
@@ -120,8 +122,9 @@ impl UserRegistry {
         Ok(())
     }
 
-    /// Adds the users of a configuration, unless that has happened before. It replaces no user. An unchanged `default` is
-    /// seeded at any time, so that a password that is configured later does not leave the cluster open.
+    /// Adds the users of a configuration, unless that has happened before. It replaces no user. An unchanged
+    /// `default` is seeded at any time, so that a password that is configured later does not leave the
+    /// cluster open.
     pub fn seed(&mut self, users: &[User]) {
         let was_seeded = std::mem::replace(&mut self.is_seeded, true);
         for user in users.iter().filter(|user| !was_seeded || user.name() == DEFAULT_USER) {
@@ -129,8 +132,9 @@ impl UserRegistry {
         }
     }
 
-    /// Applies the differences between a node's `configured` users and the [fingerprints](User::fingerprint) that they
-    /// had at its `previous` start. Unless the node `is_alone`, a user changes only if it is still as it was then.
+    /// Applies the differences between a node's `configured` users and the [fingerprints](User::fingerprint)
+    /// that they had at its `previous` start. Unless the node `is_alone`, a user changes only if it is still
+    /// as it was then.
     ///
     /// The user `default` never loses its password, because the cause may be a missing variable.
     pub fn reconfigure(&mut self, previous: &BTreeMap<String, String>, configured: &[User], is_alone: bool) {
@@ -151,8 +155,8 @@ impl UserRegistry {
         }
     }
 
-    /// Removes the users that a node's configuration has dropped, under the same conditions as [`Self::reconfigure`].
-    /// The user `default` stays.
+    /// Removes the users that a node's configuration has dropped, under the same conditions as
+    /// [`Self::reconfigure`]. The user `default` stays.
     pub fn remove_dropped(&mut self, dropped: &BTreeMap<String, String>, is_alone: bool) {
         self.users.retain(|name, user| {
             name == DEFAULT_USER

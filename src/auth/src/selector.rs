@@ -1,5 +1,5 @@
-//! Selectors: sets of commands, keys, channels and namespaces. A request is allowed if one selector of its user allows
-//! all of it.
+//! Selectors: sets of commands, keys, channels and namespaces. A request is allowed if one selector of its
+//! user allows all of it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -75,8 +75,8 @@ pub struct Selector {
     commands: CommandRules,
     keys: Vec<(Pattern, KeyAccess)>,
     channels: Vec<Pattern>,
-    /// The namespaces whose keys are allowed, each with the name by which the rule gave it, or `None` for all. The rule
-    /// follows the number, so it does not apply to a new namespace under an old name.
+    /// The namespaces whose keys are allowed, each with the name by which the rule gave it, or `None` for
+    /// all. The rule follows the number, so it does not apply to a new namespace under an old name.
     namespaces: Option<BTreeMap<NamespaceId, String>>,
 }
 
@@ -245,8 +245,8 @@ impl Selector {
         self.channels.iter().any(|pattern| pattern.glob.matches(channel))
     }
 
-    /// Returns whether a pattern may be subscribed to. As in Redis it must equal that of a rule, unless all channels
-    /// are allowed.
+    /// Returns whether a pattern may be subscribed to. As in Redis it must equal that of a rule, unless all
+    /// channels are allowed.
     pub fn allows_channel_pattern(&self, text: &[u8]) -> bool {
         self.has_all_channels() || self.channels.iter().any(|pattern| pattern.text.as_bytes() == text)
     }

@@ -112,7 +112,8 @@ impl User {
         Self { name: "root".to_owned(), id: ROOT_ID, passwords: Some(vec![digest]), ..Self::open_default() }
     }
 
-    /// Applies rules in order. A selector may span several of them. After an error the user must be discarded.
+    /// Applies rules in order. A selector may span several of them. After an error the user must be
+    /// discarded.
     ///
     /// # Errors
     /// The first invalid rule.
@@ -154,7 +155,8 @@ impl User {
                 if index == USER_RULES_MAX {
                     return Err(RuleProblem::LongSelector);
                 }
-                // In an ACL file it would end the selector, and the following rules would apply to the root selector.
+                // In an ACL file it would end the selector, and the following rules would apply to the root
+                // selector.
                 if rule.ends_with(')') {
                     return Err(RuleProblem::Syntax);
                 }
@@ -230,7 +232,8 @@ impl User {
         if self.id == DEFAULT_ID { String::new() } else { format!("{:016x}", self.id) }
     }
 
-    /// Returns the [share](Self::share) of a listener's connections. The root token needs to get in when they run out.
+    /// Returns the [share](Self::share) of a listener's connections. The root token needs to get in when they
+    /// run out.
     pub fn connection_share(&self) -> String {
         if self.id == ROOT_ID { String::new() } else { self.share() }
     }
@@ -298,8 +301,8 @@ impl User {
 
     /// Returns the namespaces to which the user is limited, or `None` if it has no limit.
     ///
-    /// A selector without a `db=` rule lifts the limit of the others only if it has keys. Otherwise the empty root selector
-    /// would lift it for every user whose rules are all in parentheses.
+    /// A selector without a `db=` rule lifts the limit of the others only if it has keys. Otherwise the empty
+    /// root selector would lift it for every user whose rules are all in parentheses.
     pub fn namespaces(&self) -> Option<BTreeSet<NamespaceId>> {
         let mut limit: Option<BTreeSet<NamespaceId>> = None;
         for selector in &self.selectors {

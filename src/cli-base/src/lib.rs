@@ -1,5 +1,5 @@
-//! What all commands of the `quorate` binary share: the global flags, the HTTP client, failures with their exit codes,
-//! output formats and progress bars.
+//! What all commands of the `quorate` binary share: the global flags, the HTTP client, failures with their
+//! exit codes, output formats and progress bars.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,8 @@
 //! The settings of a node on the command line, and `quorate config`, which checks and shows them without
 //! starting the node.
 //!
-//! The flags are generated from the list of settings. `config` checks the same things as `serve`, because both
-//! read their settings through [`Sources`].
+//! The flags are generated from the list of settings. `config` checks the same things as `serve`, because
+//! both read their settings through [`Sources`].
 
 use std::path::PathBuf;
 
@@ -33,7 +33,8 @@ pub(crate) struct Sources {
     /// Configuration file (TOML); each flag below is also a key in it
     #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
     config: Option<PathBuf>,
-    /// Configuration file of Redis or Valkey; it also selects Redis's defaults, and all other sources override it
+    /// Configuration file of Redis or Valkey; it also selects Redis's defaults, and all other sources
+    /// override it
     #[arg(long, value_name = "FILE", env = "QUORATE_REDIS_CONFIG")]
     redis_config: Option<PathBuf>,
     /// The arguments of the binary, if it was invoked as `redis-server`.
@@ -49,9 +50,11 @@ pub(crate) enum ConfigCommand {
     Online(crate::online_config::OnlineCommand),
     /// Validate the file, environment and flags as `serve` would; exits with code 2 if they are invalid
     Validate(Sources),
-    /// Show the settings with which a node would start, and their sources; `--output raw` writes a configuration file
+    /// Show the settings with which a node would start, and their sources; `--output raw` writes a
+    /// configuration file
     Dump(Sources),
-    /// Print the configuration file that is equivalent to a redis.conf and Redis's flags, including their passwords
+    /// Print the configuration file that is equivalent to a redis.conf and Redis's flags, including their
+    /// passwords
     FromRedis(FromRedisArgs),
 }
 
@@ -185,7 +188,8 @@ fn dump(format: Format, all: &[RawSetting]) -> String {
     }
 }
 
-/// Returns the line for a hidden secret. It is invalid TOML, because a node must not start without that secret.
+/// Returns the line for a hidden secret. It is invalid TOML, because a node must not start without that
+/// secret.
 fn placeholder(given: &RawSetting) -> Option<String> {
     let is_secret = SETTINGS.iter().any(|setting| setting.name == given.name && setting.is_secret());
     (is_secret && given.text.as_deref() == Some(HIDDEN))

@@ -27,13 +27,15 @@ pub(crate) enum GroupCommand {
         /// The group
         group: GroupId,
     },
-    /// Add groups, and migrate a share of the slots to each; none is then added automatically until `group auto`
+    /// Add groups, and migrate a share of the slots to each; none is then added automatically until
+    /// `group auto`
     Add {
         /// Number of groups to add
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_ADDED_MAX)))]
         count: u32,
     },
-    /// Migrate a group's slots to the other groups, and remove it; none is then added automatically until `group auto`
+    /// Migrate a group's slots to the other groups, and remove it; none is then added automatically until
+    /// `group auto`
     Remove {
         /// The group
         group: GroupId,
@@ -49,7 +51,8 @@ pub(crate) enum GroupCommand {
     },
     /// Let the cluster add groups automatically again when it has more nodes than replicas
     Auto,
-    /// Add a voter to a group: the node joins as a learner, catches up, and is promoted. The group is then placed manually
+    /// Add a voter to a group: the node joins as a learner, catches up, and is promoted. The group is then
+    /// placed manually
     AddVoter {
         /// The group
         group: GroupId,

@@ -15,7 +15,8 @@ pub(crate) fn default_memory_max(usual: u64) -> u64 {
     wanted.min(quorate_node::system_memory_bytes().map_or(u64::MAX, |bytes| bytes / DEFAULT_MEMORY_DIVISOR))
 }
 
-/// Measures the host, and lowers the settings that do not fit. Returns a warning for each one that the user has chosen.
+/// Measures the host, and lowers the settings that do not fit. Returns a warning for each one that the user
+/// has chosen.
 ///
 /// # Errors
 /// A message for the user if the host is too small for any node.

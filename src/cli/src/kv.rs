@@ -62,7 +62,8 @@ struct PrintedEntry {
 /// Marks binary data in table output, as in the console.
 pub(crate) const BASE64_PREFIX: &str = "base64:";
 
-/// Prints the value: text as it is, other JSON as JSON, and binary data in base64 unless `--output raw` is set.
+/// Prints the value: text as it is, other JSON as JSON, and binary data in base64 unless `--output raw` is
+/// set.
 pub(crate) async fn get(mut session: ApiSession, key: KeyArgs) -> Result<(), Failure> {
     let request = key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an OTLP collector's response that is read, in bytes.
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long a starting node holds the requests that it cannot serve yet, counted from the start of the process.
+/// How long a starting node holds the requests that it cannot serve yet, counted from the start of the
+/// process.
 pub const STARTUP_HOLD_MAX: Duration = Duration::from_secs(5);
 /// How long a stopping node may take to transfer its roles to other nodes while it still serves clients.
 pub const ROLE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,8 +34,8 @@ pub const MIRROR_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mirror to Redis checks whether it has caught up.
 pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The default of `--memory-max` is the container's memory limit divided by this number, and at most the machine's.
-/// The rest is for snapshots, client buffers and the allocator.
+/// The default of `--memory-max` is the container's memory limit divided by this number, and at most the
+/// machine's. The rest is for snapshots, client buffers and the allocator.
 pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// The deepest nesting of `include` in the configuration of a Redis.
 pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
@@ -42,7 +43,9 @@ pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `serve` repeats which peers its node is waiting for.
 pub const PEER_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The file descriptors that clients cannot use, because storage and peers need them. It is at most half of all.
+/// The file descriptors that clients cannot use, because storage and peers need them. It is at most half of
+/// all.
 pub const RESERVED_DESCRIPTORS: usize = 1024;
-/// If the Redis ports could use all other descriptors, HTTP gets 1/N of them, so that health checks still work.
+/// If the Redis ports could use all other descriptors, HTTP gets 1/N of them, so that health checks still
+/// work.
 pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;

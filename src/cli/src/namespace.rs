@@ -158,7 +158,8 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
-/// Parses `--db`. A higher number would use up all automatic numbers below it, so only a restore asks for one.
+/// Parses `--db`. A higher number would use up all automatic numbers below it, so only a restore asks for
+/// one.
 fn numbered_database(text: &str) -> Result<u16, String> {
     text.parse().ok().filter(|db| *db < NUMBERED_NAMESPACES).ok_or_else(|| {
         format!(

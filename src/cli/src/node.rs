@@ -115,8 +115,8 @@ async fn scale_down(mut session: ApiSession, keep: &[String], yes: bool) -> Resu
     remove(session, &leaving, true, yes).await
 }
 
-/// Returns the nodes whose peer address is not in `keep`. Fails if the others cannot take over their replicas,
-/// which is also the result of misspelt addresses.
+/// Returns the nodes whose peer address is not in `keep`. Fails if the others cannot take over their
+/// replicas, which is also the result of misspelt addresses.
 fn leaving_nodes(
     nodes: &[NodeView],
     replication_factor: usize,

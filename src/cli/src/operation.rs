@@ -125,8 +125,8 @@ pub(crate) async fn run_quietly(
 
 /// Returns a text that changes for as long as an operation makes progress.
 ///
-/// A transfer may show none for a while, as when a replica loads a large snapshot. The server knows how long that may take, and
-/// ends the operation otherwise. So it is enough that the server keeps updating it.
+/// A transfer may show none for a while, as when a replica loads a large snapshot. The server knows how long
+/// that may take, and ends the operation otherwise. So it is enough that the server keeps updating it.
 fn heartbeat(operation: &Operation) -> String {
     let is_supervised = operation.transfer.is_some() || operation.kind == "verify";
     format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })
@@ -140,7 +140,8 @@ pub(crate) async fn running_transfers(session: &ApiSession) -> (String, String) 
         listed.and_then(|response| response.rows("operations")).unwrap_or_default();
     operations.retain(|operation| operation.state == OperationState::Running && operation.transfer.is_some());
     if operations.is_empty() {
-        // After a failover the new leader continues the transfer to a learner, although its operation has failed.
+        // After a failover the new leader continues the transfer to a learner, although its operation has
+        // failed.
         let cluster = session.client.call(CliRequest::get("/v1/cluster")).await;
         let transfers =
             cluster.and_then(|response| response.read::<ClusterView>()).map(|view| view.transfers);

@@ -29,8 +29,8 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     Err(Failure::error("The parent process has exited", detail))
 }
 
-/// Raises the open file limit to its maximum, and lowers the connection limits until they leave enough descriptors for
-/// storage and peers.
+/// Raises the open file limit to its maximum, and lowers the connection limits until they leave enough
+/// descriptors for storage and peers.
 pub(crate) fn fit_connection_limits(config: &mut Config) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

@@ -172,8 +172,8 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     }
 }
 
-/// Counts the planned moves that took effect. The plan is recomputed at every poll, so a move can also leave it
-/// without having happened.
+/// Counts the planned moves that took effect. The plan is recomputed at every poll, so a move can also leave
+/// it without having happened.
 #[derive(Debug, Default)]
 struct MoveTracker {
     /// The kind, group and node of each move that was planned, with the group's number of slots at that time.

@@ -19,11 +19,12 @@ pub(crate) fn shown_key(key: &[u8]) -> impl Display {
     key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii()
 }
 
-/// Passes each command to `emit`. The entry must be decompressed, and its deadlines in Unix time. Without `has_field_ttls`,
-/// the fields of a hash do not expire.
+/// Passes each command to `emit`. The entry must be decompressed, and its deadlines in Unix time. Without
+/// `has_field_ttls`, the fields of a hash do not expire.
 pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
-    // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with field TTLs.
+    // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with
+    // field TTLs.
     if let Content::Collection(collection) = &entry.content
         && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_deadline().is_some())
         && add_elements(key, collection, has_field_ttls, emit)
@@ -44,8 +45,8 @@ pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: 
     }
 }
 
-/// Emits commands of limited size that rebuild a collection. Returns `false` for a stream, whose consumer groups only `RESTORE`
-/// preserves exactly.
+/// Emits commands of limited size that rebuild a collection. Returns `false` for a stream, whose consumer
+/// groups only `RESTORE` preserves exactly.
 fn add_elements(
     key: &[u8],
     collection: &Collection,

@@ -14,7 +14,8 @@ pub(crate) enum DatabaseSelection {
 }
 
 impl DatabaseSelection {
-    /// Selects one namespace. By default it keeps its number, unless that was assigned and so is too high for a usual Redis.
+    /// Selects one namespace. By default it keeps its number, unless that was assigned and so is too high for
+    /// a usual Redis.
     pub(crate) fn one(namespace: NamespaceId, database: Option<u32>) -> Self {
         let default = if namespace < NUMBERED_NAMESPACES { namespace.into() } else { 0 };
         Self::One { namespace, database: database.unwrap_or(default) }

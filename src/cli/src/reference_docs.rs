@@ -1,5 +1,5 @@
-//! Generates the CLI and configuration reference pages from the command line's definition and the settings table.
-//! Regenerate them with `UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs`.
+//! Generates the CLI and configuration reference pages from the command line's definition and the settings
+//! table. Regenerate them with `UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs`.
 
 use std::path::Path;
 

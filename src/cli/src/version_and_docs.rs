@@ -1,5 +1,5 @@
-//! The commands that describe the binary itself and need no node: `version`, `openapi`, `completion` and `man`.
-//! Completion scripts and manual pages are generated from the definition of the command line.
+//! The commands that describe the binary itself and need no node: `version`, `openapi`, `completion` and
+//! `man`. Completion scripts and manual pages are generated from the definition of the command line.
 
 use std::io;
 use std::path::PathBuf;

@@ -80,7 +80,8 @@ impl AdminClient {
         nodes.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect()
     }
 
-    /// Sends a request that any node but this one can execute, to the first of `nodes` that responds to a probe.
+    /// Sends a request that any node but this one can execute, to the first of `nodes` that responds to a
+    /// probe.
     pub(crate) async fn call_any_other<T: DeserializeOwned>(
         &self,
         nodes: Vec<NodeId>,

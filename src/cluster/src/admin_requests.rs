@@ -56,8 +56,9 @@ pub(crate) enum AdminRequest {
         id: u64,
         ms: u64,
     },
-    /// Takes a backup checkpoint at a group's leader, and ends the pause with this id. Returns the checkpoint's
-    /// description, or `None` if the group is no longer at `cut`. The only group of a cluster needs no cut.
+    /// Takes a backup checkpoint at a group's leader, and ends the pause with this id. Returns the
+    /// checkpoint's description, or `None` if the group is no longer at `cut`. The only group of a cluster
+    /// needs no cut.
     Checkpoint {
         group: GroupId,
         id: u64,
@@ -83,7 +84,8 @@ pub(crate) enum AdminRequest {
     KeyAccesses {
         position: Position,
     },
-    /// Examines some keys of the node's replica, and returns the `limit` largest of more than `bytes_min` bytes.
+    /// Examines some keys of the node's replica, and returns the `limit` largest of more than `bytes_min`
+    /// bytes.
     BigKeys {
         group: GroupId,
         from: Position,
@@ -105,8 +107,9 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         digest: bool,
     },
-    /// Returns an index, and how many followers have its entry in a group that the node leads. Without an `index`, it is one
-    /// that covers all acknowledged writes. The response waits a while for the number to be `at_least`.
+    /// Returns an index, and how many followers have its entry in a group that the node leads. Without an
+    /// `index`, it is one that covers all acknowledged writes. The response waits a while for the number to
+    /// be `at_least`.
     Followers {
         group: GroupId,
         index: Option<u64>,
@@ -118,7 +121,8 @@ pub(crate) enum AdminRequest {
         change: GroupChange,
         origin: ChangeOrigin,
     },
-    /// Migrates some of these slots from a group that the node leads to the group `to`, and returns their number and bytes.
+    /// Migrates some of these slots from a group that the node leads to the group `to`, and returns their
+    /// number and bytes.
     MigrateSlots {
         group: GroupId,
         to: GroupId,
@@ -153,8 +157,8 @@ pub(crate) enum AdminRequest {
 }
 
 impl AdminRequest {
-    /// Returns the lane of this request. Access frequencies are sent even by an idle node, and outweigh all its other
-    /// traffic. On a narrow link, reads and writes would queue behind them for good.
+    /// Returns the lane of this request. Access frequencies are sent even by an idle node, and outweigh all
+    /// its other traffic. On a narrow link, reads and writes would queue behind them for good.
     pub(crate) fn lane(&self) -> Lane {
         if matches!(self, Self::Frequencies { .. }) { Lane::Bulk } else { Lane::Control }
     }
@@ -217,8 +221,9 @@ pub(crate) enum ChangeOrigin {
     Operator,
     /// A larger operation, such as the removal of a node or the addition of a group.
     Operation,
-    /// The rebalancer. The leader refuses the move unless the group still has the `voters` and the `manual_voters`
-    /// from which it was planned. A stale plan could otherwise remove a second replica, or undo an operator's change.
+    /// The rebalancer. The leader refuses the move unless the group still has the `voters` and the
+    /// `manual_voters` from which it was planned. A stale plan could otherwise remove a second replica, or
+    /// undo an operator's change.
     Rebalancer { reason: String, voters: BTreeSet<NodeId>, manual_voters: Option<usize> },
 }
 
@@ -228,7 +233,8 @@ pub(crate) enum ChangeOrigin {
 pub enum GroupChange {
     /// Adds a node as a learner, waits until it has caught up, and makes it a voter.
     AddVoter(NodeId),
-    /// Removes a voter from the group, and its replica from the node. A voter of the meta group becomes a learner.
+    /// Removes a voter from the group, and its replica from the node. A voter of the meta group becomes a
+    /// learner.
     RemoveVoter(NodeId),
     /// Adds a replica that does not vote.
     AddLearner(NodeId),

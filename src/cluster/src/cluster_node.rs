@@ -31,8 +31,8 @@ use crate::sentinel::Sentinel;
 use crate::settings::Settings;
 use crate::shutdown::StopError;
 
-/// A [`Node`] and its control plane. It dereferences to the node, which serves reads and writes. Clones are cheap and refer
-/// to the same node.
+/// A [`Node`] and its control plane. It dereferences to the node, which serves reads and writes. Clones are
+/// cheap and refer to the same node.
 #[derive(Clone)]
 pub struct ClusterNode {
     pub(crate) control: Arc<ControlPlane>,
@@ -54,13 +54,14 @@ impl Deref for ClusterNode {
 }
 
 impl ClusterNode {
-    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a leader does not
-    /// respond promptly, the count is that of a majority, which has every acknowledged write.
+    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a
+    /// leader does not respond promptly, the count is that of a majority, which has every acknowledged write.
     pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
         FollowerCount::begin(self, &self.control.admin, is_included).await
     }
 
-    /// Waits until `count` has reached `required`, which may be never. The count is current if the wait is cancelled.
+    /// Waits until `count` has reached `required`, which may be never. The count is current if the wait is
+    /// cancelled.
     pub async fn await_followers(&self, count: &mut FollowerCount, required: usize) {
         count.wait_for(&self.control.admin, required).await;
     }

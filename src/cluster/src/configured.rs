@@ -1,8 +1,9 @@
-//! Applies the values that have changed in a node's configuration since its last start, where the cluster stores them
-//! too (`docs/design/membership.md`).
+//! Applies the values that have changed in a node's configuration since its last start, where the cluster
+//! stores them too (`docs/design/membership.md`).
 //!
-//! A single node applies every change, as a restarted Redis would. In a cluster, a node with an outdated configuration
-//! must not undo a newer change, so it replaces only a value that is still its own previous one.
+//! A single node applies every change, as a restarted Redis would. In a cluster, a node with an outdated
+//! configuration must not undo a newer change, so it replaces only a value that is still its own previous
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -76,8 +77,8 @@ fn inherited_values(config: &Config) -> Texts {
     ])
 }
 
-/// Returns the normal form of each setting that the configuration gives and that can also be changed online. A default
-/// is left out: a missing variable must not turn eviction on.
+/// Returns the normal form of each setting that the configuration gives and that can also be changed online.
+/// A default is left out: a missing variable must not turn eviction on.
 fn given_values(config: &Config) -> Texts {
     let inherited = inherited_values(config);
     let mut given = Texts::new();
@@ -89,7 +90,8 @@ fn given_values(config: &Config) -> Texts {
     given
 }
 
-/// Makes the cluster follow the `changed` settings. Returns the names of those in which it keeps another value.
+/// Makes the cluster follow the `changed` settings. Returns the names of those in which it keeps another
+/// value.
 fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previous: &Texts) -> Vec<String> {
     let mut kept = Vec::new();
     for (name, text) in changed {

@@ -1,8 +1,9 @@
 //! Counts the followers that have a client's writes, for Redis's `WAIT`.
 //!
-//! A write's reply has no log index, and writes must not pay for one. The leader of each group therefore takes a read index
-//! when the count begins, which covers every acknowledged write, and reports how many followers have matched it. A follower
-//! that has the client's writes but lacks later ones is not counted, so the count may be too low but never too high.
+//! A write's reply has no log index, and writes must not pay for one. The leader of each group therefore
+//! takes a read index when the count begins, which covers every acknowledged write, and reports how many
+//! followers have matched it. A follower that has the client's writes but lacks later ones is not counted, so
+//! the count may be too low but never too high.
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
@@ -29,7 +30,8 @@ struct GroupFollowers {
 }
 
 impl GroupFollowers {
-    /// Queries the leader, which waits a while for the count to be `at_least`. Returns whether it has responded.
+    /// Queries the leader, which waits a while for the count to be `at_least`. Returns whether it has
+    /// responded.
     async fn update(&mut self, admin: &AdminClient, at_least: usize, deadline: Instant) -> bool {
         let request = AdminRequest::Followers { group: self.group, index: self.index, at_least };
         let Ok((index, count)) = admin.call_leader(self.group, &request, deadline).await else {

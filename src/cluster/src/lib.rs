@@ -1,9 +1,10 @@
-//! The control plane of a node: it forms the cluster, changes its members, places replicas, migrates slots, takes backups
-//! and reports health. It also starts and stops the data plane, which is in `quorate-node` and does not depend on this crate.
+//! The control plane of a node: it forms the cluster, changes its members, places replicas, migrates slots,
+//! takes backups and reports health. It also starts and stops the data plane, which is in `quorate-node` and
+//! does not depend on this crate.
 //!
-//! [`ClusterNode::start`] starts a node from its configuration. Use [`Starting`] instead to report progress while the stores
-//! are opened. The node hands out the components of its control plane, as in `node.membership().add_node(spec)`.
-//! [`ClusterNode::shutdown`] stops it.
+//! [`ClusterNode::start`] starts a node from its configuration. Use [`Starting`] instead to report progress
+//! while the stores are opened. The node hands out the components of its control plane, as in
+//! `node.membership().add_node(spec)`. [`ClusterNode::shutdown`] stops it.
 
 #![forbid(unsafe_code)]
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// How often a node polls the others for the groups that they lead, and how long it waits for their responses.
+/// How often a node polls the others for the groups that they lead, and how long it waits for their
+/// responses.
 pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
@@ -23,10 +24,12 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
 pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
 
-/// How long an operator's accepted membership change waits for its group to have a leader with a quorum again.
+/// How long an operator's accepted membership change waits for its group to have a leader with a quorum
+/// again.
 pub const CHANGE_LEADER_WAIT: Duration = Duration::from_secs(15);
 
-/// How long a step of a membership change is repeated while its group has no leader, or is busy with a change that moves no data.
+/// How long a step of a membership change is repeated while its group has no leader, or is busy with a change
+/// that moves no data.
 pub const CHANGE_RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// How long a membership change waits for an earlier change of the same group, before it is refused.
@@ -71,14 +74,15 @@ pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
 /// The number of metrics history periods that a node keeps, which add up to one hour.
 pub const HISTORY_PERIODS: usize = 360;
 
-/// The evictions and expirations of a replica are charted while it has at most this many committed entries to apply.
+/// The evictions and expirations of a replica are charted while it has at most this many committed entries to
+/// apply.
 pub const HISTORY_LAG_MAX: u64 = 10_000;
 
 /// How long after the end of a period a node copies it from its peers, whose clocks may be behind.
 pub const HISTORY_COPY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of replica key counts in one response with metrics history. It exceeds the number of groups,
-/// so at least one period fits.
+/// Maximum number of replica key counts in one response with metrics history. It exceeds the number of
+/// groups, so at least one period fits.
 pub const HISTORY_COPY_REPLICAS_MAX: usize = 16_384;
 
 /// How often a node compares the actual state of the cluster with the intended one.
@@ -102,7 +106,8 @@ pub const HOT_KEYS_PER_NODE: usize = 256;
 /// How long a report of hot keys waits for each node.
 pub const HOT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Number of entries that one step of the search for big keys examines. Writes to the group wait for one step.
+/// Number of entries that one step of the search for big keys examines. Writes to the group wait for one
+/// step.
 pub const BIG_KEYS_STEP_ENTRIES: usize = 8192;
 
 /// The search for big keys leaves the request's timeout divided by this number for its response.
@@ -135,14 +140,15 @@ pub const SLOW_LOG_SHARED_MAX: usize = 128;
 /// How long a node waits for its peers' responses when it builds a view of the cluster.
 pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The round trips that an admin call may take in addition to its own, because the request and the response may each
-/// wait for TCP's congestion window.
+/// The round trips that an admin call may take in addition to its own, because the request and the response
+/// may each wait for TCP's congestion window.
 pub const CONGESTION_ROUND_TRIPS: u32 = 2;
 
 /// How often an operation is checked while a client waits for it.
 pub const OPERATION_POLL: Duration = Duration::from_millis(50);
 
-/// How long a leader waits for another follower to get an entry, before it reports the count for `WAIT` again.
+/// How long a leader waits for another follower to get an entry, before it reports the count for `WAIT`
+/// again.
 pub const FOLLOWERS_WAIT: Duration = Duration::from_secs(1);
 
 /// The pause before a leader that did not report its followers is queried again.
@@ -172,7 +178,8 @@ pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two of those polls, however often the metadata and the peers change.
 pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power loss causes one.
+/// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power
+/// loss causes one.
 pub const UNKNOWN_SKIPS_MAX: usize = 16;
 
 /// The longest part of a key that the plan of a recovery shows, in characters.
@@ -181,7 +188,8 @@ pub const REPORTED_KEY_CHARS_MAX: usize = 256;
 /// How often one node judges the health of the cluster, to report its changes as events.
 pub const VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long no route to a peer must have worked before the link counts as broken, and not as yet to be probed.
+/// How long no route to a peer must have worked before the link counts as broken, and not as yet to be
+/// probed.
 pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);
 
 /// How often the leader of the meta group looks for replicas and leaderships that should move.
@@ -256,7 +264,8 @@ pub const MIGRATION_IDLE_VALID_FOR: Duration = Duration::from_secs(1);
 /// Under write load, a migration pauses for this multiple of the time that a chunk took.
 pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
 
-/// The longest such pause. A chunk that took very long was waiting for a leader or a paused node, not using the disk.
+/// The longest such pause. A chunk that took very long was waiting for a leader or a paused node, not using
+/// the disk.
 pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum number of dirty keys at which the source group stops writes for the cut-over.
@@ -268,7 +277,8 @@ pub const MIGRATION_ROUNDS_MAX: usize = 8;
 /// Timeout of one migration step, and how long a slot migration retries before it fails.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most steps in a row that outlast [`MIGRATION_TIMEOUT`], as the copy of a large value may, and move no slot.
+/// The most steps in a row that outlast [`MIGRATION_TIMEOUT`], as the copy of a large value may, and move no
+/// slot.
 pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
 
 /// A migration stages a value if it is larger than this many chunks.
@@ -307,8 +317,8 @@ pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 /// Under write load, a backup pauses for this multiple of the time that it worked.
 pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
 
-/// The time after which a group resumes its writes if a backup has paused them and does not take its checkpoint.
-/// It doubles with each failed attempt, because the links may be slow.
+/// The time after which a group resumes its writes if a backup has paused them and does not take its
+/// checkpoint. It doubles with each failed attempt, because the links may be slow.
 pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// The limit of that time. It is well below the request timeout, so that the paused writes still succeed.

@@ -35,7 +35,8 @@ impl GroupLoads {
         }));
     }
 
-    /// Returns the operations in the last period of a group that this node leads, or `None` if it has led for less than that.
+    /// Returns the operations in the last period of a group that this node leads, or `None` if it has led for
+    /// less than that.
     pub(crate) fn in_last_period(&self, group: GroupId) -> Option<u64> {
         self.led.lock().get(&group)?.last
     }

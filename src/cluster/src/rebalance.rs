@@ -141,7 +141,8 @@ impl Rebalancer {
             tracing::info!(node, "removing a node that has joined again under a new id");
             return self.membership.remove_node(node).await.map(|_| REBALANCE_INTERVAL);
         }
-        // New groups go directly to the empty nodes, which copies less than moving the existing replicas first.
+        // New groups go directly to the empty nodes, which copies less than moving the existing replicas
+        // first.
         if may_add_groups(metadata, wall_ms())
             && let Some(total) = self.grown_groups(metadata, &placement)
         {
@@ -167,9 +168,9 @@ impl Rebalancer {
         Ok(REBALANCE_INTERVAL)
     }
 
-    /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has its
-    /// data directory back. The node stays until the groups have all their replicas again, because operators wait
-    /// for its removal before they replace the next volume.
+    /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has
+    /// its data directory back. The node stays until the groups have all their replicas again, because
+    /// operators wait for its removal before they replace the next volume.
     fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
         if metadata.running().next().is_some() {
             return None;
@@ -525,14 +526,14 @@ fn check_drain(metadata: &ClusterMetadata, node: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether an immediate retry would meet the same error. One that a change of leader causes would not: the
-/// operation is then refused for a moment, or its outcome is unknown.
+/// Returns whether an immediate retry would meet the same error. One that a change of leader causes would
+/// not: the operation is then refused for a moment, or its outcome is unknown.
 fn would_recur(error: &Error) -> bool {
     !is_transient(error) && error.outcome != Some(Outcome::Unknown)
 }
 
-/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. One whose node has
-/// stopped has no error.
+/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. One whose
+/// node has stopped has no error.
 fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
     metadata.operations.iter().filter(move |operation| {
         let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
@@ -546,8 +547,9 @@ fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
         && !recent_failures(metadata, now_ms).any(|failed| failed.kind == "add-groups")
 }
 
-/// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no slots
-/// and can never elect a leader, so the rebalancer removes it and adds another if the cluster needs one.
+/// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no
+/// slots and can never elect a leader, so the rebalancer removes it and adds another if the cluster needs
+/// one.
 fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<GroupId> {
     if !metadata.adds_groups || metadata.running().next().is_some() {
         return None;

@@ -1,8 +1,9 @@
 //! Chooses the Sentinel master: the one node to which Redis Sentinel clients are directed.
 //!
-//! Every node serves every command, so the choice affects only availability. The master is recorded in the cluster
-//! metadata. The meta leader replaces a master that is down, badly connected, drained or being removed. The master replaces itself
-//! when it shuts down or stays unready. See `docs/design/client-failover.md`.
+//! Every node serves every command, so the choice affects only availability. The master is recorded in the
+//! cluster metadata. The meta leader replaces a master that is down, badly connected, drained or being
+//! removed. The master replaces itself when it shuts down or stays unready. See
+//! `docs/design/client-failover.md`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,8 +32,8 @@ use crate::limits::{
 /// The Sentinel master and the other Sentinels, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentinelView {
-    /// The master. It counts as down if this node has no majority in any group, because a majority elsewhere may have
-    /// replaced it.
+    /// The master. It counts as down if this node has no majority in any group, because a majority elsewhere
+    /// may have replaced it.
     pub master: SentinelNode,
     /// The number of times that the master has changed.
     pub epoch: u64,
@@ -42,8 +43,8 @@ pub struct SentinelView {
     pub usable: usize,
     /// The other nodes that have a standalone RESP port.
     pub others: Vec<SentinelNode>,
-    /// The nodes for clients that want a replica: all but the master. The master is among them if no other is up, because
-    /// such clients do not fall back to it.
+    /// The nodes for clients that want a replica: all but the master. The master is among them if no other is
+    /// up, because such clients do not fall back to it.
     pub replicas: Vec<SentinelNode>,
 }
 
@@ -108,7 +109,8 @@ impl Sentinel {
         let eligible = metadata.nodes.keys().copied().filter(|&node| metadata.may_be_sentinel_master(node));
         let mut replicas: Vec<SentinelNode> =
             eligible.filter(|&node| node != master.id).filter_map(describe).collect();
-        // Without a majority, this node knows nothing about the others, and it cannot serve linearizable reads itself.
+        // Without a majority, this node knows nothing about the others, and it cannot serve linearizable
+        // reads itself.
         if is_isolated {
             for replica in &mut replicas {
                 replica.is_down = true;
@@ -127,8 +129,8 @@ impl Sentinel {
         })
     }
 
-    /// Returns the node that clients should use while the meta group has no quorum and a data group has one. Nothing
-    /// can be recorded then, so all nodes apply the same rule.
+    /// Returns the node that clients should use while the meta group has no quorum and a data group has one.
+    /// Nothing can be recorded then, so all nodes apply the same rule.
     fn interim_master(&self, metadata: &ClusterMetadata) -> Option<NodeId> {
         let is_lost = !self.reaches_most_voters() || self.requests.router.is_down(META_GROUP);
         if !is_lost || !self.status.availability.serves_any_group() {
@@ -138,8 +140,9 @@ impl Sentinel {
         nodes.find(|&node| !self.is_down(node) && metadata.resp_address(node).is_some())
     }
 
-    /// Like [`Self::view`], but first waits briefly if the master may be about to change. A client that has just
-    /// lost its connection then gets the new address, instead of backing off after a failed attempt at the old one.
+    /// Like [`Self::view`], but first waits briefly if the master may be about to change. A client that has
+    /// just lost its connection then gets the new address, instead of backing off after a failed attempt at
+    /// the old one.
     pub async fn settled_view(&self) -> Option<SentinelView> {
         let deadline = Instant::now() + SENTINEL_SWITCH_WAIT;
         loop {
@@ -152,8 +155,9 @@ impl Sentinel {
         }
     }
 
-    /// Makes this node ineligible as the master until it restarts. If it is the master, hands the role to a ready
-    /// node. Returns once the other nodes report the successor, if there is no successor, or at the deadline.
+    /// Makes this node ineligible as the master until it restarts. If it is the master, hands the role to a
+    /// ready node. Returns once the other nodes report the successor, if there is no successor, or at the
+    /// deadline.
     pub async fn resign(&self, deadline: Instant) {
         self.has_resigned.store(true, Ordering::Release);
         if self.is_master() && timeout_at(deadline, self.hand_over()).await.is_err() {
@@ -195,7 +199,8 @@ impl Sentinel {
             let leader = meta.as_ref().and_then(|meta| meta.status().last_leader());
             let is_master = self.is_master();
             self.check_links_of_master();
-            // Without a majority no successor can be recorded, so that time does not count against the master.
+            // Without a majority no successor can be recorded, so that time does not count against the
+            // master.
             if !is_master || !self.has_majority() || self.status.serving().ready {
                 ready_at = Instant::now();
             }
@@ -241,8 +246,8 @@ impl Sentinel {
         }
     }
 
-    /// Records a successor if the master needs one. `is_leaving` says that this node must not remain the master.
-    /// Returns whether the master has changed.
+    /// Records a successor if the master needs one. `is_leaving` says that this node must not remain the
+    /// master. Returns whether the master has changed.
     async fn replace_master(&self, is_leaving: bool) -> Result<bool> {
         let needs_successor = |metadata: &ClusterMetadata| {
             metadata.sentinel_master.is_none_or(|master| {
@@ -311,8 +316,8 @@ impl Sentinel {
         self.has_resigned.load(Ordering::Acquire) || self.storage.is_draining()
     }
 
-    /// A suspect node is not down yet: a switch makes some clients drop their connections, which is worse than a
-    /// short pause.
+    /// A suspect node is not down yet: a switch makes some clients drop their connections, which is worse
+    /// than a short pause.
     fn is_down(&self, node: NodeId) -> bool {
         self.storage.transport.health(node).is_some_and(|health| health.state == PeerState::Down)
     }
@@ -340,8 +345,8 @@ impl Sentinel {
             .is_some_and(|(node, since)| node == master && since.elapsed() >= SENTINEL_IMPAIRED_MAX)
     }
 
-    /// Returns whether this node would learn of a change of the master. Counting the voters detects a partition as
-    /// soon as the other side does, which is earlier than the replica forgets its leader.
+    /// Returns whether this node would learn of a change of the master. Counting the voters detects a
+    /// partition as soon as the other side does, which is earlier than the replica forgets its leader.
     fn has_majority(&self) -> bool {
         let meta = self.storage.replicas.get(META_GROUP);
         self.reaches_most_voters() && meta.is_some_and(|meta| meta.status().leader().is_some())
@@ -354,7 +359,8 @@ impl Sentinel {
         2 * up > voters.len()
     }
 
-    /// Returns whether nothing suggests that the master is being replaced. A broken connection is the earliest sign.
+    /// Returns whether nothing suggests that the master is being replaced. A broken connection is the
+    /// earliest sign.
     fn is_settled(&self, master: &SentinelNode) -> bool {
         let is_connected = master.id == self.storage.id
             || (self.storage.transport.reaches(master.id)

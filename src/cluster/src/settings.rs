@@ -24,7 +24,8 @@ use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, Resources};
 use crate::limits::VIEW_TIMEOUT;
 
-/// New values by the names of their settings. `None` returns a setting to the value that each node was started with.
+/// New values by the names of their settings. `None` returns a setting to the value that each node was
+/// started with.
 pub type SettingChanges = BTreeMap<String, Option<String>>;
 
 /// Whether a memory limit below the minimum of the flag is accepted.

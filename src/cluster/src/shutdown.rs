@@ -58,8 +58,8 @@ async fn transfer_leaderships(storage: &Storage, admin: &AdminClient, deadline: 
 }
 
 impl ClusterNode {
-    /// Transfers the Sentinel master role and the leaderships to other nodes, while this node still serves. Call it
-    /// after [`Storage::drain`]. Returns `false`, and does nothing, if no other node is reachable.
+    /// Transfers the Sentinel master role and the leaderships to other nodes, while this node still serves.
+    /// Call it after [`Storage::drain`]. Returns `false`, and does nothing, if no other node is reachable.
     pub async fn transfer_roles(&self, deadline: Instant) -> bool {
         let storage = self.storage();
         let Some(metadata) = self.requests().router.metadata() else { return false };

@@ -3,8 +3,8 @@
 //! Each simulated node lives in its own tokio runtime, with the clock paused. All nodes share one thread. A
 //! node runs only while its world is entered ([`quorate_base::simulation::enter`]). Every call from outside
 //! must enter the node's world and its runtime too, because tokio's clock is the real one elsewhere. This is
-//! true even of calls that wait for nothing, such as the readiness check. Dropping the runtime kills the node.
-//! Only the small identity file in the data directory is real.
+//! true even of calls that wait for nothing, such as the readiness check. Dropping the runtime kills the
+//! node. Only the small identity file in the data directory is real.
 
 use std::io;
 use std::net::SocketAddr;

@@ -229,7 +229,8 @@ fn snapshot_limits(config: &Config) -> SnapshotLimits {
     let memory = config.memory_plan();
     let reserved_bytes = config.disk_plan().snapshot_reserve_bytes;
     SnapshotLimits {
-        // sled reuses the slots of rewritten leaves only after it is reopened, so they must fit into the reserve.
+        // sled reuses the slots of rewritten leaves only after it is reopened, so they must fit into the
+        // reserve.
         write_cache_bytes: memory.snapshot_write_bytes.min(2 * reserved_bytes) as usize,
         read_cache_bytes: memory.snapshot_read_bytes as usize,
         readers: memory.loading_threads,
@@ -240,9 +241,9 @@ fn snapshot_limits(config: &Config) -> SnapshotLimits {
 
 /// Opens the log and the snapshots.
 ///
-/// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted, the
-/// node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is certain
-/// that the log is there, the snapshots are opened and loaded while the log is read.
+/// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted,
+/// the node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is
+/// certain that the log is there, the snapshots are opened and loaded while the log is read.
 async fn open_stores(
     config: &Config,
     in_cluster: bool,

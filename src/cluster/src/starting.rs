@@ -1,7 +1,7 @@
 //! A node that may still be starting.
 //!
-//! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`], and later the node from
-//! [`Starting::node`].
+//! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`], and later the node
+//! from [`Starting::node`].
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -56,9 +56,9 @@ impl Starting {
         Self { hold_deadline: Some(Instant::now() + duration), ..self }
     }
 
-    /// Waits until the node can route requests, so that a quick restart causes a pause instead of errors. After
-    /// the time given to [`Self::holding_requests`] it returns at once, because an error then serves clients better:
-    /// they can try another node.
+    /// Waits until the node can route requests, so that a quick restart causes a pause instead of errors.
+    /// After the time given to [`Self::holding_requests`] it returns at once, because an error then serves
+    /// clients better: they can try another node.
     pub async fn hold_request(&self) {
         let Some(deadline) = self.hold_deadline else { return };
         // Only one of the waiting requests polls.
@@ -101,7 +101,8 @@ impl Starting {
         })
     }
 
-    /// Returns the accounting of client memory. It also covers connections that are accepted while the node starts.
+    /// Returns the accounting of client memory. It also covers connections that are accepted while the node
+    /// starts.
     pub fn client_memory(&self) -> &Arc<ClientMemory> {
         &self.client_memory
     }

@@ -1,8 +1,8 @@
 //! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications.
 //!
-//! It covers every Redis 7.4 command, supported or not. Key positions do not depend on the server, and clients and
-//! proxies use them for routing. The metadata of a command on one collection follows from its row in the command
-//! table. That of the others is in an embedded table.
+//! It covers every Redis 7.4 command, supported or not. Key positions do not depend on the server, and
+//! clients and proxies use them for routing. The metadata of a command on one collection follows from its row
+//! in the command table. That of the others is in an embedded table.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -139,8 +139,9 @@ pub fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {
     if is_container(&name) { by_name(&format!("{name}|{}", lower(args.get(1)?))) } else { by_name(&name) }
 }
 
-/// Returns the keys that a replicated Redis command may change, or `None` if they are not at fixed positions or the command is
-/// unknown. Read-only commands count too: Redis replicates `PFCOUNT` because it updates a cache inside the value.
+/// Returns the keys that a replicated Redis command may change, or `None` if they are not at fixed positions
+/// or the command is unknown. Read-only commands count too: Redis replicates `PFCOUNT` because it updates a
+/// cache inside the value.
 pub fn changed_keys(args: &[Bytes]) -> Option<Vec<Bytes>> {
     let info = for_call(args).filter(|info| !info.flags.contains(&"movablekeys"))?;
     Some(info.keys(args)?.into_iter().map(|(key, _)| key.clone()).collect())

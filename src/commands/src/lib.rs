@@ -11,8 +11,8 @@
 //! the reply from their results. [`protocol::encode`] writes that reply, a [`protocol::Value`], as RESP2 or
 //! RESP3. [`errors`] has the error replies, and [`lua`] runs scripts.
 //!
-//! This crate knows nothing of the node or of connections. `quorate-redis-server` executes the plans, and implements
-//! the commands that need such state, such as `MULTI`, `SUBSCRIBE` and `CLUSTER`.
+//! This crate knows nothing of the node or of connections. `quorate-redis-server` executes the plans, and
+//! implements the commands that need such state, such as `MULTI`, `SUBSCRIBE` and `CLUSTER`.
 
 #![forbid(unsafe_code)]
 
@@ -24,6 +24,6 @@ pub mod lua;
 pub mod plan;
 pub mod protocol;
 
-/// The Redis version that `HELLO`, `INFO` and scripts report. redis-py, Jedis and others disable client-side caching
-/// below this version.
+/// The Redis version that `HELLO`, `INFO` and scripts report. redis-py, Jedis and others disable client-side
+/// caching below this version.
 pub const REDIS_VERSION: &str = "7.4.0";

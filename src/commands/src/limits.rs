@@ -19,8 +19,8 @@ pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
 /// (`proto-max-bulk-len`). An argument longer than a value may be is discarded as it arrives, and the command
 /// is refused.
 pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
-/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low value limit
-/// does not lower it.
+/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low
+/// value limit does not lower it.
 pub const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
     let ceiling = quorate_base::limits::VALUE_BYTES_CEILING;
     (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
@@ -43,12 +43,13 @@ pub const LIBRARY_FUNCTIONS_MAX: usize = 1024;
 pub const LIBRARY_LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of scripts that a thread keeps compiled.
 pub const SCRIPTS_COMPILED_MAX: usize = 256;
-/// How long a script may take to compile, run and convert its result. All commands of a transaction with scripts
-/// share this time.
+/// How long a script may take to compile, run and convert its result. All commands of a transaction with
+/// scripts share this time.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
 /// Memory that Lua may keep on a thread between two scripts, in bytes.
 pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
-/// Memory up to which Lua collects its garbage to get below [`SCRIPT_SPARE_BYTES_MAX`], in bytes. A larger VM is dropped.
+/// Memory up to which Lua collects its garbage to get below [`SCRIPT_SPARE_BYTES_MAX`], in bytes. A larger VM
+/// is dropped.
 pub const SCRIPT_COLLECTED_BYTES_MAX: usize = 4 * SCRIPT_SPARE_BYTES_MAX;
 /// Maximum nesting depth of the Lua tables that a script returns as its reply.
 pub const SCRIPT_DEPTH_MAX: usize = 100;

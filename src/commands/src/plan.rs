@@ -52,8 +52,8 @@ pub enum Plan {
     },
     /// Applies store commands, in order.
     Write {
-        /// One or more commands, possibly for several groups. They are applied in parts if they are too many for
-        /// a transaction. Changes that must always be atomic form a single command, such as a `Txn`.
+        /// One or more commands, possibly for several groups. They are applied in parts if they are too many
+        /// for a transaction. Changes that must always be atomic form a single command, such as a `Txn`.
         commands: Few<Command>,
         /// Builds the command's reply from the results of the writes.
         builder: WriteReplyBuilder,
@@ -77,7 +77,8 @@ pub enum WaitPlan {
     Fill(FillPlan),
 }
 
-/// A read that acquires the key's fill lease unless it finds a fresh value. A hit is batched like any other read.
+/// A read that acquires the key's fill lease unless it finds a fresh value. A hit is batched like any other
+/// read.
 #[derive(Debug)]
 pub struct FillPlan {
     /// The key to read.
@@ -171,7 +172,8 @@ pub struct Applied {
 type ReadReplyFn = dyn FnOnce(&Context, &mut [ReadResult]) -> Value + Send;
 type WriteReplyFn = dyn FnOnce(&Context, Few<Applied>) -> Value + Send;
 
-/// Builds the reply to a read from one [`ReadResult`] per key, in plan order. They are large, so it borrows them.
+/// Builds the reply to a read from one [`ReadResult`] per key, in plan order. They are large, so it borrows
+/// them.
 pub struct ReadReplyBuilder(Box<ReadReplyFn>);
 
 /// Builds the reply to a write from one [`Applied`] per command, in plan order.

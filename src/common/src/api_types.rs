@@ -1,5 +1,5 @@
-//! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster and
-//! admin endpoints, and the mapping from media types to stored content types.
+//! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster
+//! and admin endpoints, and the mapping from media types to stored content types.
 
 use std::fmt;
 
@@ -268,8 +268,8 @@ pub struct KeyReport {
 pub struct ReportedKey {
     /// The name of the key's namespace, or its database number.
     pub ns: String,
-    /// The key, with backslash escapes for quotes and for bytes that are not printable ASCII. A key of more than 1 KiB
-    /// is truncated, and ends with `...`.
+    /// The key, with backslash escapes for quotes and for bytes that are not printable ASCII. A key of more
+    /// than 1 KiB is truncated, and ends with `...`.
     pub key: String,
     /// The group that stores the key.
     pub group: u32,
@@ -368,7 +368,8 @@ pub struct NodeView {
     pub disk_free_bytes: Option<u64>,
     /// Groups whose replica on this node has a corrupt snapshot and is waiting for one from a peer.
     pub repairing: Vec<GroupId>,
-    /// Groups whose replica on this node stays closed, because it has committed entries that the group has lost.
+    /// Groups whose replica on this node stays closed, because it has committed entries that the group has
+    /// lost.
     pub diverged: Vec<GroupId>,
     /// Groups whose replica on this node reaches no leader that can commit.
     pub leaderless: Vec<GroupId>,
@@ -510,7 +511,8 @@ pub struct GroupView {
     /// The two sets of voters, while the group is in a joint configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joint: Vec<Vec<NodeId>>,
-    /// The other groups whose decision a transaction or a slot migration has awaited here for more than two seconds.
+    /// The other groups whose decision a transaction or a slot migration has awaited here for more than two
+    /// seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks_wait_for: Vec<GroupId>,
     /// First log index still in the log.
@@ -566,8 +568,8 @@ pub struct ReplicaView {
     pub lag: u64,
     /// Whether the replica acknowledged a recent heartbeat.
     pub healthy: bool,
-    /// The time since the leader sent the newest heartbeat that the replica acknowledged, in ms. `None` if it has
-    /// acknowledged none of this leader.
+    /// The time since the leader sent the newest heartbeat that the replica acknowledged, in ms. `None` if it
+    /// has acknowledged none of this leader.
     pub acked_ms_ago: Option<u64>,
     /// Whether the replica is healthy, and has every entry that was applied two seconds ago.
     pub caught_up: bool,
@@ -607,8 +609,8 @@ pub enum OperationState {
 pub struct Operation {
     /// The operation id.
     pub id: String,
-    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`, `add-groups`,
-    /// `remove-group`, `merge-groups`, `move-slots`, `verify`.
+    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`,
+    /// `add-groups`, `remove-group`, `merge-groups`, `move-slots`, `verify`.
     pub kind: String,
     /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
@@ -626,7 +628,8 @@ pub struct Operation {
     /// The number of slots that a running slot migration moves in total.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots_total: Option<u32>,
-    /// The progress of the data that the operation is moving. The server ends such an operation when its progress stops.
+    /// The progress of the data that the operation is moving. The server ends such an operation when its
+    /// progress stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Transfer>,
     /// Why the cluster started the operation automatically; absent if an operator requested it.

@@ -1,8 +1,9 @@
 //! Batches, in which concurrent requests share one execution (`docs/internals/life-of-a-command.md`).
 //!
-//! A request joins an open batch, or opens one, and waits for its completion. The request that opens a batch spawns the
-//! task that executes it, so no request is delayed or cancelled with another. A batch is closed before its execution
-//! begins. A request therefore never joins one in flight, whose result could be older than the request.
+//! A request joins an open batch, or opens one, and waits for its completion. The request that opens a batch
+//! spawns the task that executes it, so no request is delayed or cancelled with another. A batch is closed
+//! before its execution begins. A request therefore never joins one in flight, whose result could be older
+//! than the request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,10 +36,11 @@ impl BatchFault {
     }
 }
 
-/// The rule by which no request fails because of another. Returns how many of the `count` requests of a failed
-/// batch are tried together next, or `None` if the failure is the result of each.
+/// The rule by which no request fails because of another. Returns how many of the `count` requests of a
+/// failed batch are tried together next, or `None` if the failure is the result of each.
 ///
-/// Halving finds a size that fits. It would repeat the cause of a refusal, which may be a timeout, at every level.
+/// Halving finds a size that fits. It would repeat the cause of a refusal, which may be a timeout, at every
+/// level.
 pub fn retry_size(count: usize, fault: BatchFault) -> Option<usize> {
     match fault {
         BatchFault::Refused if count > 1 => Some(1),
@@ -94,8 +96,8 @@ impl<B, R> Default for Batches<B, R> {
 }
 
 impl<B: Default, R> Batches<B, R> {
-    /// Adds a request to the first open batch that `accepts` it and has a similar deadline, or else to a new one. Returns
-    /// the result of `add`, and for a new batch the execution, which the caller must spawn.
+    /// Adds a request to the first open batch that `accepts` it and has a similar deadline, or else to a new
+    /// one. Returns the result of `add`, and for a new batch the execution, which the caller must spawn.
     pub fn join<T>(
         &self,
         deadline: Instant,
@@ -139,8 +141,8 @@ impl<R> Completion<R> {
 }
 
 impl<B, R> Execution<B, R> {
-    /// Lets the requests that are ready join the batch. If many are in flight, it first waits briefly for one of their
-    /// batches, because more will arrive meanwhile. Under light load nothing waits.
+    /// Lets the requests that are ready join the batch. If many are in flight, it first waits briefly for one
+    /// of their batches, because more will arrive meanwhile. Under light load nothing waits.
     pub async fn gather(&self) {
         let completed = self.batches.completed.notified();
         if self.batches.in_flight.load(Ordering::Relaxed) >= BATCH_BUSY_REQUESTS_MIN {

@@ -1,8 +1,8 @@
 //! One limit for the buffers of all clients of a node, like `maxmemory-clients` in Redis.
 //!
-//! Every connection has a [`ClientAccount`]. The owner of a buffer keeps a [`MemoryCharge`] next to it, which is
-//! released when it is dropped. When a charge takes the total over the limit, the clients with the largest accounts
-//! are evicted: their tasks wake up and close the connections, which frees the buffers.
+//! Every connection has a [`ClientAccount`]. The owner of a buffer keeps a [`MemoryCharge`] next to it, which
+//! is released when it is dropped. When a charge takes the total over the limit, the clients with the largest
+//! accounts are evicted: their tasks wake up and close the connections, which frees the buffers.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,10 +28,11 @@ pub fn current_client_buffer() -> Option<MemoryCharge> {
     CURRENT_CLIENT.try_with(ClientAccount::buffer).ok()
 }
 
-/// Waits until evicted clients have freed their buffers, if the limit is exceeded. Returns at once in a background task.
+/// Waits until evicted clients have freed their buffers, if the limit is exceeded. Returns at once in a
+/// background task.
 ///
-/// Call it just before building a reply that may be large. An evicted client frees its memory only when its task runs
-/// again, and every task that is scheduled before it could build a reply in the meantime.
+/// Call it just before building a reply that may be large. An evicted client frees its memory only when its
+/// task runs again, and every task that is scheduled before it could build a reply in the meantime.
 pub async fn wait_for_evictions() {
     while are_evictions_pending() {
         // Boxing keeps the timer out of the future of every read.
@@ -78,7 +79,8 @@ impl Default for ClientMemory {
 }
 
 impl ClientMemory {
-    /// Sets the limit, in bytes. The listeners accept connections before the node has applied its configuration.
+    /// Sets the limit, in bytes. The listeners accept connections before the node has applied its
+    /// configuration.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(usize::try_from(bytes).unwrap_or(usize::MAX), Relaxed);
     }
@@ -115,7 +117,8 @@ impl ClientMemory {
         account
     }
 
-    /// Returns an account for memory that several clients share. It counts towards the limit and is never evicted.
+    /// Returns an account for memory that several clients share. It counts towards the limit and is never
+    /// evicted.
     pub fn shared_account(self: &Arc<Self>) -> Arc<ClientAccount> {
         Arc::new(ClientAccount {
             memory: self.clone(),
@@ -168,8 +171,8 @@ impl ClientAccount {
         MemoryCharge { account: self.clone(), own: 0, shared: 0 }
     }
 
-    /// Charges exactly `own` bytes. `shared` bytes are already charged to a [shared account], and the client keeps them
-    /// alive. They count only for the order of eviction.
+    /// Charges exactly `own` bytes. `shared` bytes are already charged to a [shared account], and the client
+    /// keeps them alive. They count only for the order of eviction.
     ///
     /// [shared account]: ClientMemory::shared_account
     pub fn charge(self: &Arc<Self>, own: usize, shared: usize) -> MemoryCharge {

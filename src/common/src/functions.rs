@@ -1,7 +1,7 @@
 //! Function libraries, as the meta group stores them: their code, and the functions that the code registers.
 //!
-//! The numbered databases share one set of libraries, as the databases of a Redis server do. Every other namespace has
-//! a set of its own.
+//! The numbered databases share one set of libraries, as the databases of a Redis server do. Every other
+//! namespace has a set of its own.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! The health model, which `status`, `doctor`, the console, the metrics and the alerts share. Pure.
 //!
-//! A voter counts only if it is caught up: it responds, and has every entry that was applied two seconds ago. A voter that is
-//! further behind does not keep its group writable when another one fails (`docs/design/placement.md`).
+//! A voter counts only if it is caught up: it responds, and has every entry that was applied two seconds ago.
+//! A voter that is further behind does not keep its group writable when another one fails
+//! (`docs/design/placement.md`).
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};

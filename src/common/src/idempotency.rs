@@ -1,8 +1,8 @@
 //! Idempotent writes: a client may retry a request with the same idempotency key, and it is executed only
 //! once. Both protocols convert their requests and replies here.
 //!
-//! The reply is stored next to the key, in the same log entry as the change ([`Idempotent`]). So a retry may go to any
-//! node, even while the first attempt is still in flight.
+//! The reply is stored next to the key, in the same log entry as the change ([`Idempotent`]). So a retry may
+//! go to any node, even while the first attempt is still in flight.
 
 use bytes::Bytes;
 use quorate_base::codec::put_bytes;
@@ -19,14 +19,15 @@ pub struct IdempotencyKey {
     pub caller: u64,
     /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,
-    /// The arguments as the client sent them, if a retry may yield another command: with a new seed, timestamp or TTL.
-    /// They then identify the request instead of the command.
+    /// The arguments as the client sent them, if a retry may yield another command: with a new seed,
+    /// timestamp or TTL. They then identify the request instead of the command.
     pub arguments: Option<Vec<Bytes>>,
 }
 
 impl IdempotencyKey {
-    /// Returns the command that executes `command` at most once, and a function that converts its reply to that of
-    /// `command`. The function fails if the idempotency key was used for a different write, or cannot be stored.
+    /// Returns the command that executes `command` at most once, and a function that converts its reply to
+    /// that of `command`. The function fails if the idempotency key was used for a different write, or cannot
+    /// be stored.
     ///
     /// # Errors
     /// If the command has no key.

@@ -39,9 +39,11 @@ pub const RESP_CONNECTIONS_DEFAULT: usize = 10_000;
 pub const TIME_SLICE_MAX: Duration = Duration::from_micros(500);
 /// Maximum number of nodes of one cluster.
 pub const NODES_MAX: usize = 64;
-/// Buffers are charged in multiples of this many bytes, rounded down, so small requests update no shared counter.
+/// Buffers are charged in multiples of this many bytes, rounded down, so small requests update no shared
+/// counter.
 pub const CLIENT_MEMORY_UNIT_BYTES: usize = 4 << 10;
-/// Client eviction frees the excess plus the limit divided by this number, so that it does not run for every request.
+/// Client eviction frees the excess plus the limit divided by this number, so that it does not run for every
+/// request.
 pub const CLIENT_EVICTION_SLACK_DIVISOR: usize = 32;
 /// How often a read checks whether evicted clients have freed their buffers.
 pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);
@@ -51,9 +53,11 @@ pub const SYNC_WITHIN_MS_MAX: u64 = 1000;
 pub const THREADS_MAX: usize = 1024;
 /// Maximum number of HTTP connections to a node.
 pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
-/// Requests share a batch only if their deadlines differ from that of the first by at most its timeout divided by this.
+/// Requests share a batch only if their deadlines differ from that of the first by at most its timeout
+/// divided by this.
 pub const BATCH_DEADLINE_SPREAD_DIVISOR: u32 = 64;
-/// With at least this many reads in flight, a new batch of reads stays open until one of their batches is complete.
+/// With at least this many reads in flight, a new batch of reads stays open until one of their batches is
+/// complete.
 pub const BATCH_BUSY_REQUESTS_MIN: usize = 8;
 /// The longest time for which a batch stays open for that reason. Timer granularity adds up to a millisecond.
 pub const BATCH_BUSY_WAIT_MAX: Duration = Duration::from_millis(1);

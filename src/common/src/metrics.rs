@@ -1,6 +1,7 @@
 //! Prometheus metrics: histograms, and the rendering of a scrape. The `prometheus` crate implements both.
 //!
-//! There is no registry. Each component owns its counters and histograms, and reports them when it is scraped:
+//! There is no registry. Each component owns its counters and histograms, and reports them when it is
+//! scraped:
 //!
 //! ```
 //! use quorate_common::metrics::Scrape;
@@ -51,7 +52,8 @@ impl RequestHistogram {
         own.total_us.fetch_add(requests * elapsed_us, Relaxed);
     }
 
-    /// Returns the number of values in each bucket (not cumulative), followed by the number above the last bound.
+    /// Returns the number of values in each bucket (not cumulative), followed by the number above the last
+    /// bound.
     pub fn bucket_counts(&self) -> Vec<u64> {
         (0..=REQUEST_BUCKETS_US.len()).map(|bucket| self.0.sum(|own| &own.counts[bucket])).collect()
     }
@@ -118,8 +120,8 @@ impl Scrape {
         let mut text = String::new();
         for family in &self.0 {
             if family.get_metric().is_empty() {
-                // The encoder rejects a family without samples. It is still declared, so that any scrape lists
-                // every metric that a node can export.
+                // The encoder rejects a family without samples. It is still declared, so that any scrape
+                // lists every metric that a node can export.
                 let name = family.name();
                 let kind = format!("{:?}", family.get_field_type()).to_lowercase();
                 text += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());

@@ -1,7 +1,8 @@
 //! Values with one copy per thread, for the counters that every request updates.
 //!
-//! An atomic that all threads update moves its cache line between cores on each request. With a copy per thread, only
-//! a scrape reads the lines of other threads. A copy outlives its thread, so totals never decrease.
+//! An atomic that all threads update moves its cache line between cores on each request. With a copy per
+//! thread, only a scrape reads the lines of other threads. A copy outlives its thread, so totals never
+//! decrease.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,7 @@
 //! Supervision of long-lived tasks, the count of panics, and cooperative yielding.
 //!
-//! A panic in a task that serves one request fails only that request. A panic in an essential task leaves the node
-//! without one of its functions, so the node reports that it is not ready until it is restarted.
+//! A panic in a task that serves one request fails only that request. A panic in an essential task leaves the
+//! node without one of its functions, so the node reports that it is not ready until it is restarted.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -75,8 +75,8 @@ impl TaskMonitor {
 
 /// Awaits `future`, but polls it only when it has been woken, and not whenever its task runs.
 ///
-/// Polling a pending `watch` receiver locks a mutex of the channel. Connections wait for the shutdown signal next to
-/// their sockets, so all threads would otherwise contend for that mutex on every request.
+/// Polling a pending `watch` receiver locks a mutex of the channel. Connections wait for the shutdown signal
+/// next to their sockets, so all threads would otherwise contend for that mutex on every request.
 pub fn poll_only_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let wakeup = Arc::new(Wakeup { is_due: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
     let waker = Waker::from(wakeup.clone());
@@ -108,7 +108,8 @@ impl Wake for Wakeup {
 /// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
 /// delays heartbeats.
 ///
-/// The default one begins its time slice at the first check, so work that needs no check never reads the clock.
+/// The default one begins its time slice at the first check, so work that needs no check never reads the
+/// clock.
 #[derive(Debug, Default)]
 pub struct YieldBudget {
     started: Option<Instant>,
@@ -120,7 +121,8 @@ impl YieldBudget {
         Self { started: Some(Instant::now()) }
     }
 
-    /// Yields to other tasks if the time slice has lasted [`TIME_SLICE_MAX`]. Call this between units of work.
+    /// Yields to other tasks if the time slice has lasted [`TIME_SLICE_MAX`]. Call this between units of
+    /// work.
     pub async fn yield_if_exhausted(&mut self) {
         if self.started.get_or_insert_with(Instant::now).elapsed() >= TIME_SLICE_MAX {
             yield_now().await;

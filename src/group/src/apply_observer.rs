@@ -170,7 +170,8 @@ impl ApplyObserver for AppliedState {
         self.counts_accesses(log_id) || self.evictor.reads().is_enabled()
     }
 
-    /// Without this, a key that is read only in mixed pipelines or transactions would be evicted as if it were cold.
+    /// Without this, a key that is read only in mixed pipelines or transactions would be evicted as if it
+    /// were cold.
     fn on_reads(&self, log_id: &LogId, keys: &[Key], map: &TtlMap) {
         let reads = self.evictor.reads();
         let now_s = self.key_stats.now_s();

@@ -1,8 +1,8 @@
 //! Measures how the replicas that are behind catch up, and limits the writes if one would never do so
 //! (`docs/design/placement.md`).
 //!
-//! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A voter that merely lags
-//! slows no client.
+//! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A voter
+//! that merely lags slows no client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -34,7 +34,8 @@ impl CatchUps {
         Self { outgoing, throttle, applied: Mutex::default(), replicas: Mutex::default() }
     }
 
-    /// Returns the index up to which a replica must have the log to count as caught up. The leader's log ends at `last`.
+    /// Returns the index up to which a replica must have the log to count as caught up. The leader's log ends
+    /// at `last`.
     pub(crate) fn caught_up_index(&self, last: u64) -> u64 {
         let applied = self.applied.lock();
         let Some(&(applied_now, _)) = applied.get(CAUGHT_UP_INTERVALS - 1) else {
@@ -157,8 +158,8 @@ impl CatchUp {
         }
     }
 
-    /// Returns the bytes per second that may be written. They fill at most half of the disk's free space in the remaining time, and
-    /// are at most half of what a replica receives that cannot keep up.
+    /// Returns the bytes per second that may be written. They fill at most half of the disk's free space in
+    /// the remaining time, and are at most half of what a replica receives that cannot keep up.
     fn next_write_limit(&mut self, headroom_bytes: u64) -> u64 {
         let remaining_s =
             self.transfer().remaining_seconds.unwrap_or(0).saturating_add(LOG_HEADROOM_TIME_MIN.as_secs());
@@ -183,7 +184,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const ENTRY_BYTES: u64 = 1 << 10;
 
-    /// Models the repair of 3 GiB, with rates in MiB/s. Returns the most bytes of log, and the lowest rate of writes.
+    /// Models the repair of 3 GiB, with rates in MiB/s. Returns the most bytes of log, and the lowest rate of
+    /// writes.
     fn repair(link: u64, offered: u64, headroom_bytes: u64) -> (u64, u64) {
         let mut stream = StreamProgress { last_index: 0, sent_chunks: 0, chunks: 3 << 11, bytes: 3 << 30 };
         let mut catch_up = CatchUp::default();

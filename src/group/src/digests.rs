@@ -33,7 +33,8 @@ struct Check {
 pub(crate) struct Checks(Mutex<VecDeque<Check>>);
 
 impl Checks {
-    /// Starts hashing. The check is skipped if too many are running, because each retains the pages written meanwhile.
+    /// Starts hashing. The check is skipped if too many are running, because each retains the pages written
+    /// meanwhile.
     pub(crate) fn start(&self, id: u64, index: u64, map: &TtlMap, reader: FrozenReader) {
         let mut checks = self.0.lock();
         // A proposal that was sent again is in the log twice.

@@ -1,14 +1,15 @@
 //! Group time: the leader's clock of one group, as every replica estimates it.
 //!
 //! Leader time is this machine's boot clock plus an offset. The leader's appends carry its time, and a
-//! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the drift between
-//! two boot clocks does not add up, and a message or an entry that arrives late cannot undo the time that has passed. A
-//! replica that becomes leader continues from its estimate. If it has none, because no leader has reached it since it
-//! started, it adds the wall-clock time since the last entry.
+//! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the
+//! drift between two boot clocks does not add up, and a message or an entry that arrives late cannot undo the
+//! time that has passed. A replica that becomes leader continues from its estimate. If it has none, because
+//! no leader has reached it since it started, it adds the wall-clock time since the last entry.
 //!
-//! An entry also carries the leader's wall clock, from which the state machine converts Unix times. That clock is
-//! reported as group time plus a constant, which each leader takes over from the log and changes only if its own wall
-//! clock disagrees. A Unix time is thus read back exactly, although clocks jitter and a failover shifts group time.
+//! An entry also carries the leader's wall clock, from which the state machine converts Unix times. That
+//! clock is reported as group time plus a constant, which each leader takes over from the log and changes
+//! only if its own wall clock disagrees. A Unix time is thus read back exactly, although clocks jitter and a
+//! failover shifts group time.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -26,8 +27,8 @@ const UNSET: i64 = i64::MIN;
 #[derive(Debug)]
 pub(crate) struct GroupClock {
     offset: AtomicI64,
-    /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot clock. Before
-    /// that, the offset comes from old entries and does not include the time since.
+    /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot
+    /// clock. Before that, the offset comes from old entries and does not include the time since.
     adjusted_at_ms: Mutex<Option<u64>>,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
@@ -113,8 +114,8 @@ impl GroupClock {
         *led = (*led).max(Some(*leader));
     }
 
-    /// Keeps the clock from falling behind the timestamp of an applied entry of `leader`. The entry may be old, so it
-    /// never sets the clock back.
+    /// Keeps the clock from falling behind the timestamp of an applied entry of `leader`. The entry may be
+    /// old, so it never sets the clock back.
     pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
         if mutant!(OldEntrySetsClockBack) && time_ms > 0 && !self.leads(leader) {
             self.offset.store(ClockReading::received_now(time_ms).offset(), Ordering::Release);
@@ -155,9 +156,9 @@ struct Recorded {
 }
 
 impl Recorded {
-    /// Returns the minimum group time for a new leader. A new group starts at the wall clock. A synchronized clock has
-    /// kept running during any outage. Otherwise time advances by the wall-clock gap since the last entry, and never
-    /// backwards; this is the only place where a wall clock moves group time.
+    /// Returns the minimum group time for a new leader. A new group starts at the wall clock. A synchronized
+    /// clock has kept running during any outage. Otherwise time advances by the wall-clock gap since the last
+    /// entry, and never backwards; this is the only place where a wall clock moves group time.
     fn resume_time(self, is_synchronized: bool, wall_ms: u64) -> u64 {
         match (self.time_ms, is_synchronized) {
             (0, _) => wall_ms,

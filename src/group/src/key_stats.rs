@@ -1,9 +1,10 @@
 //! Counts the recent reads and writes of keys on one node, for the report of hot keys, `OBJECT FREQ` and
 //! `OBJECT IDLETIME`.
 //!
-//! A read is counted by the node that serves it, and a log entry by the node that proposed it, so the sum over all
-//! nodes counts each access once. Unlike the frequency table of eviction, this table is always on, so it has a fixed
-//! size: a new key replaces the least accessed key of its bucket. Updates take no lock, and concurrent ones may be lost.
+//! A read is counted by the node that serves it, and a log entry by the node that proposed it, so the sum
+//! over all nodes counts each access once. Unlike the frequency table of eviction, this table is always on,
+//! so it has a fixed size: a new key replaces the least accessed key of its bucket. Updates take no lock, and
+//! concurrent ones may be lost.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,10 +1,11 @@
-//! Latches: the leader's in-memory queues, which keep other writes off the keys of a read-modify-write transaction.
+//! Latches: the leader's in-memory queues, which keep other writes off the keys of a read-modify-write
+//! transaction.
 //!
-//! Latches only give progress. They are not replicated, so the holder's commit still validates what it read. A request
-//! joins the queues of all its keys at once, so requests within one group cannot deadlock.
+//! Latches only give progress. They are not replicated, so the holder's commit still validates what it read.
+//! A request joins the queues of all its keys at once, so requests within one group cannot deadlock.
 //!
-//! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock their keys
-//! first. Otherwise transactions that follow each other on a busy key would starve them.
+//! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock
+//! their keys first. Otherwise transactions that follow each other on a busy key would starve them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +60,8 @@ struct Queues {
 struct Request {
     /// `None` for a write.
     latch: Option<LatchId>,
-    /// Whether the request will keep others off its keys: it is a latch, or a write that prepares a transaction.
+    /// Whether the request will keep others off its keys: it is a latch, or a write that prepares a
+    /// transaction.
     is_exclusive: bool,
     keys: Vec<Key>,
     /// When it was granted. Until then, when it arrived.
@@ -97,7 +99,8 @@ impl Queues {
         self.by_key.get(key)?.latches.first().copied()
     }
 
-    /// Returns whether a prepare would take a read lock, without queueing, on a key of a lock waiter up to number `last`.
+    /// Returns whether a prepare would take a read lock, without queueing, on a key of a lock waiter up to
+    /// number `last`.
     fn starves_lock_waiter(&self, prepare: &Command, last: u64) -> bool {
         let read = prepare.uses().filter(|(_, access)| *access == Access::Reads);
         let mut waiters = read.filter_map(|(key, _)| self.by_key.get(key)?.lock_waiters.first().copied());
@@ -272,8 +275,8 @@ fn contended_keys(command: &Command) -> impl Iterator<Item = &Key> {
     command.uses().filter(move |(_, access)| locks_reads || *access != Access::Reads).map(|(key, _)| key)
 }
 
-/// A prepare locks even the keys that it only reads. One that may belong to a multi-group read does not queue for them,
-/// because the reader may hold their latch. It only gives way to requests that wait for a lock.
+/// A prepare locks even the keys that it only reads. One that may belong to a multi-group read does not queue
+/// for them, because the reader may hold their latch. It only gives way to requests that wait for a lock.
 fn queues_for_reads(command: &Command) -> bool {
     matches!(command.without_delegation(), Command::Prepare(prepare) if prepare.is_pipeline || !prepare.txn.watched.is_empty())
 }
@@ -349,8 +352,8 @@ impl Latches {
         Self { table: Arc::default(), leadership, batcher }
     }
 
-    /// Latches keys, after the latches and writes that arrived earlier. On return, those writes are applied and no
-    /// cross-group transaction locks the keys.
+    /// Latches keys, after the latches and writes that arrived earlier. On return, those writes are applied
+    /// and no cross-group transaction locks the keys.
     pub async fn acquire(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
         let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
@@ -376,13 +379,13 @@ impl Latches {
         }
     }
 
-    /// Waits until no latch holds a key that the batch needs, and no cross-group transaction whose `Finish` is not
-    /// queued yet. Prepares may deadlock, so the caller limits the wait to the batch's patience. The caller keeps the tickets
-    /// until it has proposed the batch, so that later latches and prepares wait for it. A latch holder's own batch never
-    /// waits.
+    /// Waits until no latch holds a key that the batch needs, and no cross-group transaction whose `Finish`
+    /// is not queued yet. Prepares may deadlock, so the caller limits the wait to the batch's patience. The
+    /// caller keeps the tickets until it has proposed the batch, so that later latches and prepares wait for
+    /// it. A latch holder's own batch never waits.
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
-        // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before the batch has
-        // a ticket, so that two readers cannot wait for each other.
+        // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before
+        // the batch has a ticket, so that two readers cannot wait for each other.
         if batch.latch.is_none() {
             let starves =
                 |prepare: &Command, last| self.table.state.lock().starves_lock_waiter(prepare, last);
@@ -416,8 +419,8 @@ impl Latches {
         if batch.is_joined() {
             return Err(Contended::Joined);
         }
-        // The batch must not wait for earlier requests here: this includes keys that it only reads, and the reader may
-        // have latched them.
+        // The batch must not wait for earlier requests here: this includes keys that it only reads, and the
+        // reader may have latched them.
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
         tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));
@@ -429,7 +432,8 @@ impl Latches {
         Ok(tickets)
     }
 
-    /// Returns whether a prepare would wait for a lock, a latch or a queued request that is at least `age` old.
+    /// Returns whether a prepare would wait for a lock, a latch or a queued request that is at least `age`
+    /// old.
     pub fn is_blocked_for(&self, prepare: &Command, age: Duration) -> bool {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
@@ -453,7 +457,8 @@ impl Latches {
         last_old.is_some_and(|last| state.starves_invalidation(prepare, last, &map))
     }
 
-    /// Makes later prepares and latches on these keys wait until the ticket is dropped, unless the queues are full.
+    /// Makes later prepares and latches on these keys wait until the ticket is dropped, unless the queues are
+    /// full.
     pub(crate) fn hold_back_prepares(&self, keys: Vec<Key>) -> Option<LatchTicket> {
         self.table.enqueue_lock_waiter(keys, Vec::new())
     }

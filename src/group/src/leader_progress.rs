@@ -16,8 +16,8 @@ use crate::limits::{
     LEADERSHIP_TRANSFER_TIMEOUT, PROGRESS_CHECK_INTERVAL,
 };
 
-/// Makes leaders step down that are stuck or badly connected while their heartbeats continue. Never returns. `groups`
-/// returns the groups that are open on this node.
+/// Makes leaders step down that are stuck or badly connected while their heartbeats continue. Never returns.
+/// `groups` returns the groups that are open on this node.
 pub async fn watch_leader_progress(transport: Transport, groups: impl Fn() -> Vec<Arc<Group>>) {
     let mut monitor = ProgressMonitor::default();
     loop {
@@ -45,8 +45,8 @@ async fn transfer_to_faster_voter(group: Arc<Group>, transferee: NodeId) {
     }
 }
 
-/// Counts the consecutive checks in which each leader has had the same problem. Checks are counted instead of time, so
-/// that a process pause counts as one.
+/// Counts the consecutive checks in which each leader has had the same problem. Checks are counted instead of
+/// time, so that a process pause counts as one.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressMonitor(BTreeMap<(GroupId, Problem), Waiting>);
 
@@ -106,7 +106,8 @@ impl ProgressMonitor {
         )
     }
 
-    /// Returns the voter that should lead instead of this replica, because it has been reaching a quorum far faster.
+    /// Returns the voter that should lead instead of this replica, because it has been reaching a quorum far
+    /// faster.
     fn faster_voter(&mut self, group: &Group, connectivity: &Connectivity) -> Option<NodeId> {
         let leader = group.leadership.current().ok().filter(|_| !mutant!(KeepSlowLeader));
         let faster = leader
@@ -121,7 +122,8 @@ impl ProgressMonitor {
         Some(transferee)
     }
 
-    /// Records the entry or term that has a problem, if any. Returns in how many earlier checks it has had it.
+    /// Records the entry or term that has a problem, if any. Returns in how many earlier checks it has had
+    /// it.
     fn count(&mut self, group: GroupId, problem: Problem, position: Option<u64>) -> u32 {
         let before = self.0.remove(&(group, problem));
         let Some(position) = position else { return 0 };

@@ -28,8 +28,8 @@
 //! - A write acknowledged before the read was acknowledged either by this leadership, which applies it first,
 //!   or by an earlier one, whose entries are all applied before this leader serves reads. So the map contains
 //!   it.
-//! - A follower may apply an entry before the leader does, and return it to a client. So the leader also waits
-//!   until it has applied the last commit index that it has sent.
+//! - A follower may apply an entry before the leader does, and return it to a client. So the leader also
+//!   waits until it has applied the last commit index that it has sent.
 //!
 //! # Why a promise is never broken
 //! An acknowledgement proves a promise if its append requested one. That is so if the append was sent after

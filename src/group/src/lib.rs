@@ -233,8 +233,8 @@ impl Group {
         self.batcher.sizes()
     }
 
-    /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic in its
-    /// tasks, but each task closes its channel when it ends.
+    /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic
+    /// in its tasks, but each task closes its channel when it ends.
     pub fn dead_task(&self) -> Option<&'static str> {
         let tasks = [
             ("state machine", self.leadership.progress.has_stopped()),
@@ -304,14 +304,14 @@ impl Group {
         self.reads.lookups() + self.entry_sizes().get_sample_sum() as u64
     }
 
-    /// Measures the replicas that are catching up, and slows the writes if one needs that. Must be called every
-    /// [`limits::PACE_INTERVAL`]. The log may still grow by `headroom_bytes`.
+    /// Measures the replicas that are catching up, and slows the writes if one needs that. Must be called
+    /// every [`limits::PACE_INTERVAL`]. The log may still grow by `headroom_bytes`.
     pub fn pace_catch_ups(&self, headroom_bytes: u64) {
         self.status.catch_ups.pace(&self.status.view(false), &self.log.group_stats(self.id), headroom_bytes);
     }
 
-    /// Returns this replica's result of the consistency check `id`. Returns `None` if it has not applied that entry, for
-    /// example because a snapshot covered it.
+    /// Returns this replica's result of the consistency check `id`. Returns `None` if it has not applied that
+    /// entry, for example because a snapshot covered it.
     pub fn digests(&self, id: u64) -> Option<ReplicaDigests> {
         self.leadership.applied.checks.get(id)
     }

@@ -30,16 +30,17 @@ pub const EVICTION_LOST_AFTER: u64 =
     (FULL_PROPOSALS_IN_FLIGHT_MAX * quorate_base::limits::BATCH_COMMANDS_MAX) as u64;
 /// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
 pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
-/// In a full namespace, fill leases and mirror stamps may still grow to its quota divided by this number, so that
-/// reads through the cache and mirrored deletions keep working.
+/// In a full namespace, fill leases and mirror stamps may still grow to its quota divided by this number, so
+/// that reads through the cache and mirrored deletions keep working.
 pub const COMPANION_RESERVE_DIVISOR: u64 = 8;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
 /// one step.
 pub const INVALIDATION_SCAN_BATCH: usize = 512;
-/// The time between a scan that found no invalidated key and the purge of its invalidations. Without it, an old fill lease
-/// would cause one scan after another.
+/// The time between a scan that found no invalidated key and the purge of its invalidations. Without it, an
+/// old fill lease would cause one scan after another.
 pub const INVALIDATION_PURGE_DELAY: Duration = Duration::from_secs(10);
-/// The age from which a renewed fill lease is revoked if the group's table of invalidations is half full, in ms.
+/// The age from which a renewed fill lease is revoked if the group's table of invalidations is half full, in
+/// ms.
 pub const OLD_FILL_LEASE_MS: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
 /// Minimum number of keys examined in one step of the scan for idle keys.
 pub const IDLE_SCAN_BATCH_MIN: usize = 2048;
@@ -49,7 +50,8 @@ pub const IDLE_SCAN_DIVISOR: usize = 256;
 pub const READ_REPORT_KEYS_MAX: usize = 65_536;
 /// How long a woken blocked client has to pop an element before the next waiter is woken.
 pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Up to this many clients that are blocked on a key are woken one at a time, so they receive its elements in order.
+/// Up to this many clients that are blocked on a key are woken one at a time, so they receive its elements in
+/// order.
 pub const WAKEUPS_IN_ORDER_MAX: usize = 8;
 /// An access frequency table sized for at most this many keys is never shrunk.
 pub const FREQUENCY_KEYS_MIN: usize = 4096;
@@ -60,17 +62,19 @@ pub const SMALL_QUEUE_DIVISOR: usize = 10;
 /// Keys that are probably locks are exempt from eviction while they use at most the total bytes divided by
 /// this number.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
-/// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own deadline.
+/// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own
+/// deadline.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
-/// The most round trips until a leader has confirmed a read. A lease is renewed by heartbeats, which wait for those in
-/// flight, and a new leader first commits an entry.
+/// The most round trips until a leader has confirmed a read. A lease is renewed by heartbeats, which wait for
+/// those in flight, and a new leader first commits an entry.
 pub const QUORUM_ROUND_TRIPS_MAX: u32 = 4;
-/// How long one group may delay a request for read indexes, which other groups share, in addition to the round trips.
+/// How long one group may delay a request for read indexes, which other groups share, in addition to the
+/// round trips.
 pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How long a read waits for a follower to apply its read index. After that it is forwarded to the leader.
 pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
-/// Maximum number of reads that a follower reports with one request for a read index. Further ones reach the leader
-/// with the access frequency table.
+/// Maximum number of reads that a follower reports with one request for a read index. Further ones reach the
+/// leader with the access frequency table.
 pub const UNREPORTED_READS_MAX: usize = 4096;
 /// Maximum number of one group's append requests in flight to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
@@ -102,8 +106,8 @@ pub const SNAPSHOT_RESUME_WITHIN: Duration = Duration::from_secs(60);
 pub const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a replica may take to write or install a small snapshot.
 pub const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Returns how long a replica may take to write, install or hash a state of this many bytes. It allows for a machine that
-/// manages only 4 MiB per second.
+/// Returns how long a replica may take to write, install or hash a state of this many bytes. It allows for a
+/// machine that manages only 4 MiB per second.
 pub const fn whole_state_timeout(bytes: u64) -> Duration {
     SNAPSHOT_INSTALL_TIMEOUT.saturating_add(Duration::from_secs(bytes / (4 << 20)))
 }
@@ -127,7 +131,8 @@ pub const LOG_HEADROOM_TIME_MIN: Duration = Duration::from_secs(10);
 pub const WRITE_LIMIT_MIN: u64 = 64 << 10;
 /// Writes may exceed their limit by the bytes of this much time.
 pub const WRITE_BURST: Duration = Duration::from_millis(500);
-/// The longest pause before one log entry. It is far below the request timeout, so that slowed writes still succeed.
+/// The longest pause before one log entry. It is far below the request timeout, so that slowed writes still
+/// succeed.
 pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The number of consistency checks whose results a replica keeps.
 pub const DIGESTS_KEPT_MAX: usize = 2;
@@ -186,11 +191,12 @@ pub const CHECKS_WITHOUT_QUORUM_MAX: u32 = 3;
 pub const CHECKS_WITH_SLOW_LINKS_MAX: u32 = 2;
 /// How long a leadership transfer may take, in addition to [`TRANSFER_ROUND_TRIPS`].
 pub const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of round trips that a leadership transfer may take. It needs two to check the transferee, and four
-/// until the old leader has applied the new leader's first entry.
+/// The number of round trips that a leadership transfer may take. It needs two to check the transferee, and
+/// four until the old leader has applied the new leader's first entry.
 pub const TRANSFER_ROUND_TRIPS: u32 = 8;
-/// A replica moves its estimate of the leader's clock back by at most the elapsed time divided by this number. That
-/// corrects any real drift, but a message that was delayed cannot take back the time that has passed.
+/// A replica moves its estimate of the leader's clock back by at most the elapsed time divided by this
+/// number. That corrects any real drift, but a message that was delayed cannot take back the time that has
+/// passed.
 pub const CLOCK_SLEW_DIVISOR: u64 = 20;
 /// The most elapsed time that counts for one such correction, in ms.
 pub const CLOCK_SLEW_PERIOD_MS_MAX: u64 = 1000;
@@ -225,6 +231,7 @@ pub const KEY_STATS_KEYS: usize = 1 << 16;
 /// The access counts of keys halve after this many seconds.
 pub const KEY_STATS_HALF_LIFE_S: u32 = 60;
 
-/// How far a leader's wall clock may be from the one that its group's log implies, in ms. A larger difference counts as a
-/// step of the clock. It must exceed the shift of group time at a failover, and the skew between synchronized machines.
+/// How far a leader's wall clock may be from the one that its group's log implies, in ms. A larger difference
+/// counts as a step of the clock. It must exceed the shift of group time at a failover, and the skew between
+/// synchronized machines.
 pub const WALL_CLOCK_TOLERANCE_MS: u64 = 100;

@@ -1,7 +1,9 @@
-//! Applies the repairs that an operator recorded offline with `quorate repair`. See `docs/design/recovery.md`.
+//! Applies the repairs that an operator recorded offline with `quorate repair`. See
+//! `docs/design/recovery.md`.
 //!
-//! A skipped command is replaced whenever its log entry is read. A key is not dropped locally, because the replicas' snapshots end
-//! at different entries. Each replica loads the invalid value, and the next leader deletes it through the log.
+//! A skipped command is replaced whenever its log entry is read. A key is not dropped locally, because the
+//! replicas' snapshots end at different entries. Each replica loads the invalid value, and the next leader
+//! deletes it through the log.
 
 use openraft::ServerState;
 use quorate_base::GroupId;
@@ -35,7 +37,8 @@ pub struct RemovedKey {
     /// The address of the key to delete.
     #[serde(with = "as_text")]
     pub address: KeyAddress,
-    /// The replica's last log index at the time of the repair. Any later snapshot was validated, so it completes the repair.
+    /// The replica's last log index at the time of the repair. Any later snapshot was validated, so it
+    /// completes the repair.
     pub last_index: u64,
 }
 
@@ -60,7 +63,8 @@ impl ManualRepairs {
     }
 }
 
-/// Returns a delete for each of the keys whose value is invalid. A key that was overwritten with a valid value stays.
+/// Returns a delete for each of the keys whose value is invalid. A key that was overwritten with a valid
+/// value stays.
 pub(crate) fn pending_deletes(map: &TtlMap, keys: &[Key]) -> Vec<Command> {
     let mut deletes = Vec::new();
     for key in keys {

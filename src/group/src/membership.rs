@@ -1,7 +1,7 @@
 //! Membership changes and leadership transfer, which run on the leader only.
 //!
-//! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is a
-//! single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
+//! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is
+//! a single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -90,10 +90,12 @@ impl Members {
         caught_up
     }
 
-    /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), it gets the log in rounds,
-    /// and has caught up after a short one. A fixed number of entries would never be reached over a slow link.
+    /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), it gets
+    /// the log in rounds, and has caught up after a short one. A fixed number of entries would never be
+    /// reached over a slow link.
     ///
-    /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as caught up.
+    /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as
+    /// caught up.
     async fn await_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         let mut responded_at = Instant::now();
         let mut round_began = responded_at;
@@ -215,7 +217,8 @@ impl Members {
         self.await_quorum(|| self.leaves_a_quorum_without(node)).await
     }
 
-    /// Repeats a check for a while, because a new or busy leader may lack recent responses from healthy voters.
+    /// Repeats a check for a while, because a new or busy leader may lack recent responses from healthy
+    /// voters.
     async fn await_quorum(&self, check: impl Fn() -> Result<(), ChangeError>) -> Result<(), ChangeError> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
@@ -266,8 +269,8 @@ impl Members {
     /// entry, or until `deadline`. That entry proves that a quorum has accepted the new leader, and that it
     /// reports itself as the leader.
     ///
-    /// The first half of the time is for the transferee to catch up, while this leader still serves writes. The
-    /// deadline is extended by the round trips that the transfer needs.
+    /// The first half of the time is for the transferee to catch up, while this leader still serves writes.
+    /// The deadline is extended by the round trips that the transfer needs.
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         if !self.status.voters().contains(&node) {
@@ -337,8 +340,8 @@ impl Members {
         }
     }
 
-    /// Returns the other healthy voter among `nodes` that has the most of this leader's log, and if possible one
-    /// whose links are not impaired. Returns `None` if there is none or this node does not lead.
+    /// Returns the other healthy voter among `nodes` that has the most of this leader's log, and if possible
+    /// one whose links are not impaired. Returns `None` if there is none or this node does not lead.
     pub fn best_transferee(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.ensure_leader().ok()?;
         let metrics = self.status.metrics();

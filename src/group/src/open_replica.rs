@@ -44,8 +44,8 @@ impl Group {
     /// The error is a [`NeedsSnapshot`] if the log and the vote are intact, but the snapshot is missing,
     /// corrupt or invalid.
     ///
-    /// The future is boxed, because an `async fn` and all that it awaits, here most of openraft, would be compiled again
-    /// in each crate that awaits it.
+    /// The future is boxed, because an `async fn` and all that it awaits, here most of openraft, would be
+    /// compiled again in each crate that awaits it.
     pub fn open(
         id: GroupId,
         deps: &GroupDeps,

@@ -118,7 +118,8 @@ impl Quotas {
         self.leadership.map.read().bytes() + self.leadership.applied.evictor.bytes()
     }
 
-    /// Returns the size of the map after the last applied entry, in bytes. It does not wait for the map's lock.
+    /// Returns the size of the map after the last applied entry, in bytes. It does not wait for the map's
+    /// lock.
     pub fn map_bytes(&self) -> u64 {
         self.leadership.applied.map_bytes.load(Ordering::Relaxed)
     }
@@ -133,7 +134,8 @@ impl Quotas {
         has_grown
     }
 
-    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot evict.
+    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot
+    /// evict.
     pub fn refusal(&self, batch: &Batch) -> Option<String> {
         let evictor = &self.leadership.applied.evictor;
         if !evictor.has_full_namespace() {

@@ -45,8 +45,9 @@ impl Status {
         metrics_of(&self.leadership.raft)
     }
 
-    /// Returns the known leader if this node has recently reached it in both directions, and it can commit. openraft
-    /// itself remembers the last leader indefinitely. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
+    /// Returns the known leader if this node has recently reached it in both directions, and it can commit.
+    /// openraft itself remembers the last leader indefinitely. A deposed leader may be returned for up to
+    /// [`HEALTHY_WITHIN`].
     pub fn leader(&self) -> Option<NodeId> {
         self.leadership.with_metrics(|metrics| self.live_leader(metrics))
     }
@@ -86,7 +87,8 @@ impl Status {
         }
     }
 
-    /// Waits until the vote, the role or the membership of this replica changes. Never returns if the group has stopped.
+    /// Waits until the vote, the role or the membership of this replica changes. Never returns if the group
+    /// has stopped.
     pub async fn role_changed(&self) {
         let mut role = self.leadership.raft.server_metrics();
         drop(role.borrow_and_update());
@@ -95,8 +97,8 @@ impl Status {
         }
     }
 
-    /// Returns how many followers have the entry at `index`, as soon as that is `at_least` or `timeout` has passed. Returns
-    /// `None` if this replica does not lead.
+    /// Returns how many followers have the entry at `index`, as soon as that is `at_least` or `timeout` has
+    /// passed. Returns `None` if this replica does not lead.
     pub async fn await_followers(&self, index: u64, at_least: usize, timeout: Duration) -> Option<usize> {
         let count = |metrics: &GroupMetrics| {
             let replication =
@@ -135,8 +137,8 @@ impl Status {
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
-    /// Like [`Self::leader`], but without its tolerance: returns `false` as soon as the leader or half of the voters
-    /// appear to be down.
+    /// Like [`Self::leader`], but without its tolerance: returns `false` as soon as the leader or half of the
+    /// voters appear to be down.
     pub fn is_available(&self) -> bool {
         let is_up =
             |node: NodeId| self.leadership.transport.health(node).is_none_or(|health| !health.is_gone());
@@ -173,8 +175,8 @@ impl Status {
 
     /// Returns whether this replica has applied everything that the leader last reported as committed, except
     /// for at most `lag` entries. It must also have applied an entry of that leadership. Before that, the
-    /// leader itself need not know what is committed, and this replica may have next to nothing. The keys that an
-    /// operator has marked for removal must be gone.
+    /// leader itself need not know what is committed, and this replica may have next to nothing. The keys
+    /// that an operator has marked for removal must be gone.
     pub fn caught_up_within(&self, lag: u64) -> bool {
         let metrics = self.metrics();
         let reported = match self.live_leader(&metrics) {
@@ -254,8 +256,8 @@ impl Status {
         groups.into_iter().collect()
     }
 
-    /// Returns the committed entries of this replica that its group has lost, if there are any. Such a replica accepts
-    /// no more entries or snapshots, and must be closed.
+    /// Returns the committed entries of this replica that its group has lost, if there are any. Such a
+    /// replica accepts no more entries or snapshots, and must be closed.
     pub async fn divergence(&self) -> Option<Divergence> {
         let (first_index, last_index) = self.leadership.divergence.lost()?;
         let has_synced_entry = !self.are_unsynced(first_index, last_index).await.unwrap_or(false);

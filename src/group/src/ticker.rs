@@ -1,9 +1,10 @@
 //! The ticks that advance group time.
 //!
-//! While the group holds deadlines, its leader proposes a tick when the earliest one is due, and at least every
-//! [`TICK_INTERVAL`]. An applied entry removes a bounded number of due keys. If some are left, the next tick follows
-//! [`TICK_PAUSE_MIN`] after the one before was applied. So `n` expired keys are gone after at most
-//! `n / EXPIRED_REMOVED_PER_ENTRY` ticks. Faster ticks would only delay writes, each of which removes due keys as well.
+//! While the group holds deadlines, its leader proposes a tick when the earliest one is due, and at least
+//! every [`TICK_INTERVAL`]. An applied entry removes a bounded number of due keys. If some are left, the next
+//! tick follows [`TICK_PAUSE_MIN`] after the one before was applied. So `n` expired keys are gone after at
+//! most `n / EXPIRED_REMOVED_PER_ENTRY` ticks. Faster ticks would only delay writes, each of which removes
+//! due keys as well.
 
 use std::time::Duration;
 

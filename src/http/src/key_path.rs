@@ -1,7 +1,8 @@
 //! Extraction of the namespace and key from a request's raw path.
 //!
 //! The key is everything after `/v1/kv/{ns}/`, strictly percent-decoded once. It is never normalised: `a//b`,
-//! `a/../b` and non-UTF-8 bytes are ordinary keys. A key that is too long for a URL is sent in a header instead.
+//! `a/../b` and non-UTF-8 bytes are ordinary keys. A key that is too long for a URL is sent in a header
+//! instead.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
@@ -64,8 +65,8 @@ pub(crate) async fn vary_by_key(mut response: Response) -> Response {
     response
 }
 
-/// Splits a data path into namespace and key. The error is `bad-key` for a badly encoded key, and `not-found` for
-/// a path without a key part.
+/// Splits a data path into namespace and key. The error is `bad-key` for a badly encoded key, and `not-found`
+/// for a path without a key part.
 fn parse(path: &str) -> Result<DataPath> {
     let rest = PREFIXES.iter().find_map(|view| path.strip_prefix(view));
     let Some((namespace, key)) = rest.and_then(|rest| rest.split_once('/')) else {

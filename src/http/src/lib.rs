@@ -8,8 +8,8 @@
 //! panics, and bodies, headers and connections have named [`limits`]. A request that is rejected here never
 //! reached the node, so its outcome is `not_applied`.
 //!
-//! Handlers parse requests, call the [`quorate_cluster::ClusterNode`] and encode responses. They contain no cache logic
-//! and know nothing of Raft.
+//! Handlers parse requests, call the [`quorate_cluster::ClusterNode`] and encode responses. They contain no
+//! cache logic and know nothing of Raft.
 
 #![forbid(unsafe_code)]
 

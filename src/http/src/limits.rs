@@ -3,8 +3,8 @@
 use quorate_common::limits::LOG_FILTER_BYTES_MAX;
 use std::time::Duration;
 
-/// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in base64, and a
-/// value of up to 16 MiB as a JSON string in which every byte is escaped (`\\u0001`).
+/// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in
+/// base64, and a value of up to 16 MiB as a JSON string in which every byte is escaped (`\\u0001`).
 pub fn value_body_bytes_max(value_bytes_max: usize) -> usize {
     (value_bytes_max * 6).min(quorate_base::limits::VALUE_BYTES_CEILING / 2 * 3) + (64 << 10)
 }
@@ -16,7 +16,8 @@ pub const EMPTY_BODY_BYTES_MAX: usize = 64;
 pub const QUERY_PARAMETERS_MAX: usize = 32;
 /// The largest invalid body that is parsed a second time for a better error message, in bytes.
 pub const EXPLAINED_BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of array elements and object fields in a JSON body. Parsing needs far more memory for each than its text.
+/// Maximum number of array elements and object fields in a JSON body. Parsing needs far more memory for each
+/// than its text.
 pub const JSON_ELEMENTS_MAX: usize = 4 << 20;
 /// Maximum number of commands in one request to `/v1/redis/pipeline` or `/v1/redis/multi-exec`.
 pub const REDIS_COMMANDS_MAX: usize = 10_000;

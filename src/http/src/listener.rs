@@ -1,7 +1,8 @@
 //! The HTTP/1.1 listener (built on hyper), with connection limits and graceful shutdown.
 //!
-//! Connections beyond the limit get a 503, unless they can displace one that has not authenticated. A client that does not send its request headers in
-//! time is disconnected. After `stop`, every connection closes within the shutdown timeout.
+//! Connections beyond the limit get a 503, unless they can displace one that has not authenticated. A client
+//! that does not send its request headers in time is disconnected. After `stop`, every connection closes
+//! within the shutdown timeout.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -78,8 +79,8 @@ impl ServedRoutes {
         }
     }
 
-    /// Builds the routes of the started node now. Otherwise the first request does, and a panic there ends only
-    /// that connection.
+    /// Builds the routes of the started node now. Otherwise the first request does, and a panic there ends
+    /// only that connection.
     pub fn build(&self) {
         self.current();
     }
@@ -155,7 +156,8 @@ pub async fn serve_with_grace_period(
     Ok(())
 }
 
-/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that calls `serve`.
+/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that
+/// calls `serve`.
 fn handle_connection(
     stream: TcpStream,
     ticket: Arc<Ticket>,

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use crate::etag;
 
-/// A relative reference with a full path, which RFC 9457 allows. It identifies the problem, and is not served.
+/// A relative reference with a full path, which RFC 9457 allows. It identifies the problem, and is not
+/// served.
 const TYPE_PREFIX: &str = "/problems/";
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 

@@ -22,8 +22,8 @@ use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large body
-/// extends the deadline.
+/// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large
+/// body extends the deadline.
 pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     let mut deadline = Deadline::new(deadline);
     if body.size_hint().lower() > bytes_max as u64 {
@@ -105,7 +105,8 @@ pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
         .map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
 }
 
-/// The fields of a JSON object with arbitrary names. A repeated field is an error, whereas a map would keep the last one.
+/// The fields of a JSON object with arbitrary names. A repeated field is an error, whereas a map would keep
+/// the last one.
 #[derive(Debug)]
 pub(crate) struct UniqueFields<V>(pub(crate) BTreeMap<String, V>);
 

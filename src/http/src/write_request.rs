@@ -57,8 +57,8 @@ pub(crate) struct OperationFields<'a> {
     pub(crate) if_absent: Option<bool>,
 }
 
-/// Deserialises an optional field that must not be `null`. A `RawValue` keeps `null`, which distinguishes it from a
-/// missing field.
+/// Deserialises an optional field that must not be `null`. A `RawValue` keeps `null`, which distinguishes it
+/// from a missing field.
 pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     field: D,
 ) -> Result<Option<T>, D::Error> {
@@ -133,8 +133,8 @@ impl<'a> OperationFields<'a> {
         Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))
     }
 
-    /// Returns the negative-caching TTL in milliseconds and the tags if the body of a `PUT` marks the key as absent at the
-    /// origin, or `None` otherwise.
+    /// Returns the negative-caching TTL in milliseconds and the tags if the body of a `PUT` marks the key as
+    /// absent at the origin, or `None` otherwise.
     pub(crate) fn absent(&self) -> Result<Option<(u64, Tags)>> {
         match self.absent {
             None => Ok(None),

@@ -290,8 +290,8 @@ fn acknowledge(done: SentCounts, keys: u64, acknowledged: &Counter) -> SentCount
     SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }
 }
 
-/// Sends a key with a large value, and starts again if the cluster loses its chunks. Also returns whether an attempt to
-/// write the key had an unknown outcome.
+/// Sends a key with a large value, and starts again if the cluster loses its chunks. Also returns whether an
+/// attempt to write the key had an unknown outcome.
 async fn send_large(
     client: Client,
     path: String,
@@ -310,7 +310,8 @@ async fn send_large(
     }
 }
 
-/// Sends the chunks of one transfer. Each has its own timeout and retries, so the transfer survives the loss of a node.
+/// Sends the chunks of one transfer. Each has its own timeout and retries, so the transfer survives the loss
+/// of a node.
 async fn send_chunks(
     client: &Client,
     path: &str,

@@ -1,7 +1,8 @@
 //! `--cut-over`: makes the Redis refuse writes, imports the last changes, and compares source and target.
 //!
-//! If anything fails, the Redis accepts writes again. The comparison covers the key counts and a sample of values. If the counts
-//! differ, which expired keys and the cluster's own keys can cause, it covers the names of all keys.
+//! If anything fails, the Redis accepts writes again. The comparison covers the key counts and a sample of
+//! values. If the counts differ, which expired keys and the cluster's own keys can cause, it covers the names
+//! of all keys.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -156,7 +157,8 @@ impl RunningImport<'_, '_> {
             )
             .hint(hint));
         }
-        // Clients write to this cluster from now on. Running the import again must not overwrite those writes.
+        // Clients write to this cluster from now on. Running the import again must not overwrite those
+        // writes.
         let namespaces = self.imported_namespaces();
         self.ledger.release(&namespaces).await
     }
@@ -322,7 +324,8 @@ fn is_large(entry: &Entry) -> bool {
     entry.uncompressed_bytes() > IMPORT_COMPARED_BYTES_MAX
 }
 
-/// Returns how the target's entry differs from the source's. A key that is about to expire may be absent on either side.
+/// Returns how the target's entry differs from the source's. A key that is about to expire may be absent on
+/// either side.
 fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -> Option<&'static str> {
     let tolerance_ms = IMPORT_TTL_TOLERANCE.as_millis() as u64;
     let source_ttl =

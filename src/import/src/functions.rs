@@ -1,4 +1,5 @@
-//! Writes function libraries to the target cluster, for restores and imports. This needs the `admin` permission.
+//! Writes function libraries to the target cluster, for restores and imports. This needs the `admin`
+//! permission.
 //!
 //! `namespace` is a name or a database number. The numbered databases share their libraries.
 
@@ -10,8 +11,8 @@ use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::warn;
 use quorate_client::{ApiRequest, Client, ClientError, encode};
 
-/// Loads a library, given as its code with the shebang. Unless `replaces` is set, an existing library with the same name is
-/// kept, with a warning.
+/// Loads a library, given as its code with the shebang. Unless `replaces` is set, an existing library with
+/// the same name is kept, with a warning.
 pub(crate) async fn load_library(
     client: &Client,
     namespace: &str,
@@ -37,8 +38,8 @@ pub(crate) async fn load_library(
 
 /// Executes `FUNCTION` with these arguments, such as `DELETE` and a name. They may contain any bytes.
 ///
-/// The request is repeated after an unknown outcome, so it may then fail because it has already taken effect. An error reply
-/// of the command becomes [`ClientError::Rejected`], with the reply as its detail.
+/// The request is repeated after an unknown outcome, so it may then fail because it has already taken effect.
+/// An error reply of the command becomes [`ClientError::Rejected`], with the reply as its detail.
 pub(crate) async fn function_command(
     client: &Client,
     namespace: &str,

@@ -1,11 +1,12 @@
 //! The record of the keys that an import from a running Redis has written, and of its replication offset.
 //!
-//! The import overwrites and deletes only the keys in its ledger, so the cluster's own keys are safe from a `FLUSHDB`, a full resync
-//! or a key of the same name at the source. A key is recorded before it is written and removed after it is deleted, so an import that
-//! is killed never forgets one of its keys.
+//! The import overwrites and deletes only the keys in its ledger, so the cluster's own keys are safe from a
+//! `FLUSHDB`, a full resync or a key of the same name at the source. A key is recorded before it is written
+//! and removed after it is deleted, so an import that is killed never forgets one of its keys.
 //!
-//! The ledger is stored in the namespace `imports`: a head, and an append-only log of chunks. Compaction writes a new generation of
-//! the log, and then switches the head to it. See `docs/design/backups-and-imports.md`.
+//! The ledger is stored in the namespace `imports`: a head, and an append-only log of chunks. Compaction
+//! writes a new generation of the log, and then switches the head to it. See
+//! `docs/design/backups-and-imports.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_
 
 /// The namespace of the import ledgers, which record the keys that each import wrote.
 pub const IMPORTS: &str = "imports";
-/// The first byte of a chunk that adds keys, and of one that removes keys. The namespace, a zero byte and the ids follow.
+/// The first byte of a chunk that adds keys, and of one that removes keys. The namespace, a zero byte and the
+/// ids follow.
 const ADD: u8 = b'+';
 const REMOVE: u8 = b'-';
 
@@ -151,7 +153,8 @@ impl ImportLedger {
         self.remove(namespace, &removed).await
     }
 
-    /// Stops tracking the libraries, and the keys of these namespaces, as imported. A ledger without keys is deleted.
+    /// Stops tracking the libraries, and the keys of these namespaces, as imported. A ledger without keys is
+    /// deleted.
     pub(crate) async fn release(&mut self, namespaces: &BTreeSet<String>) -> Result<(), Failure> {
         self.head.offset = None;
         self.head.libraries.clear();

@@ -4,9 +4,9 @@
 //! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
 //! and delete. `--cut-over` finishes such an import.
 //!
-//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. [`first_start`] imports the
-//! files that a Redis has left in the data directory of a new node. `quorate mirror` uses [`redis_client`] and
-//! [`target_reader`] to copy keys in the other direction.
+//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. [`first_start`]
+//! imports the files that a Redis has left in the data directory of a new node. `quorate mirror` uses
+//! [`redis_client`] and [`target_reader`] to copy keys in the other direction.
 
 #![forbid(unsafe_code)]
 
@@ -72,7 +72,8 @@ pub struct ImportArgs {
     /// Validate the source and report what would be written, without changing anything
     #[arg(long, conflicts_with_all = ["follow", "cut_over"])]
     dry_run: bool,
-    /// Skip and report keys that cannot be imported, such as vector sets or values above --value-max; otherwise they are an error
+    /// Skip and report keys that cannot be imported, such as vector sets or values above --value-max;
+    /// otherwise they are an error
     #[arg(long)]
     skip_invalid: bool,
     /// Rate limit in keys per second
@@ -84,7 +85,8 @@ pub struct ImportArgs {
     /// Keep importing changes from the running Redis until interrupted
     #[arg(long)]
     follow: bool,
-    /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this cluster
+    /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this
+    /// cluster
     #[arg(long, conflicts_with = "follow")]
     cut_over: bool,
 }

@@ -1,5 +1,5 @@
-//! Imports the function libraries of a Redis. As with keys, only the libraries that the import has written are replaced
-//! and deleted, unless `--replace` is given.
+//! Imports the function libraries of a Redis. As with keys, only the libraries that the import has written
+//! are replaced and deleted, unless `--replace` is given.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ pub(crate) struct ImportedLibraries {
 }
 
 impl Importer<'_> {
-    /// Makes the cluster have the libraries whose code is in `source`. `owned` names those that earlier runs wrote.
+    /// Makes the cluster have the libraries whose code is in `source`. `owned` names those that earlier runs
+    /// wrote.
     pub(crate) async fn import_libraries(
         &mut self,
         source: &[Bytes],
@@ -104,7 +105,8 @@ impl Importer<'_> {
     }
 }
 
-/// Returns the name of a library, or the start of its shebang if that is invalid. Loading it then gives the reason.
+/// Returns the name of a library, or the start of its shebang if that is invalid. Loading it then gives the
+/// reason.
 fn name_of(code: &[u8]) -> String {
     library_name(code).unwrap_or_else(|_| {
         let shebang = code.split(|byte| *byte == b'\n').next().unwrap_or_default();

@@ -30,10 +30,12 @@ pub(crate) const IMPORT_RECHECKS_MAX: usize = 2;
 /// The delay before a cut-over compares a differing key again.
 pub(crate) const IMPORT_RECHECK_DELAY: Duration = Duration::from_millis(200);
 
-/// The largest value that a cut-over compares, in bytes. Of a larger one, it compares only the type and the TTL.
+/// The largest value that a cut-over compares, in bytes. Of a larger one, it compares only the type and the
+/// TTL.
 pub(crate) const IMPORT_COMPARED_BYTES_MAX: usize = 8 << 20;
 
-/// An import waits until a value of more bytes than this is stored before it reads the next one, to limit its memory.
+/// An import waits until a value of more bytes than this is stored before it reads the next one, to limit its
+/// memory.
 pub(crate) const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// How many times an import starts to send a large value. A slot migration makes it start again.
@@ -51,7 +53,8 @@ pub(crate) const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 /// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
 pub(crate) const IMPORT_LEDGER_SLACK: usize = 256 << 10;
 
-/// How long the node that imports the files of a Redis may take to start, to store one batch of keys, and to stop.
+/// How long the node that imports the files of a Redis may take to start, to store one batch of keys, and to
+/// stop.
 pub(crate) const FIRST_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often that import checks whether its node has become ready.

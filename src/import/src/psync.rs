@@ -27,8 +27,8 @@ const LOADING_PAUSE: Duration = Duration::from_secs(1);
 /// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
 const VALUE_BYTES_MAX: usize = 512 << 20;
-/// The newest Valkey whose RDB format the import reads. A replica that announces no version gets RDB version 11, and
-/// its synchronisation fails if a hash has field deadlines.
+/// The newest Valkey whose RDB format the import reads. A replica that announces no version gets RDB version
+/// 11, and its synchronisation fails if a hash has field deadlines.
 const VALKEY_VERSION: &str = "9.1.0";
 
 /// A position in a Redis replication stream.

@@ -17,7 +17,8 @@ use super::validate::describe_overlong;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
-/// Calls `take` with each item of a dump. Returns its length in bytes, which is less than that of the file if commands follow.
+/// Calls `take` with each item of a dump. Returns its length in bytes, which is less than that of the file if
+/// commands follow.
 pub(crate) async fn for_each_item(
     path: &Path,
     bytes_read: &Counter,

@@ -238,7 +238,8 @@ impl RedisConnection {
     }
 }
 
-/// A connection for idempotent commands. It reconnects if the Redis has closed it, as it does with idle clients.
+/// A connection for idempotent commands. It reconnects if the Redis has closed it, as it does with idle
+/// clients.
 pub(crate) struct RedisSession {
     address: RedisAddress,
     connection: Option<RedisConnection>,

@@ -83,7 +83,8 @@ impl LiveSource {
         Ok(SourceScan { databases: self.databases_of(namespace).await?, cursor: "0".to_owned() })
     }
 
-    /// Returns the next key names of a scan, or `None` after the last page. A name may be returned more than once.
+    /// Returns the next key names of a scan, or `None` after the last page. A name may be returned more than
+    /// once.
     pub(crate) async fn next_page(&mut self, scan: &mut SourceScan) -> Result<Option<Vec<Bytes>>, Failure> {
         let Some(database) = scan.databases.last() else { return Ok(None) };
         let select = command(&["SELECT", &database.to_string()]);
@@ -101,7 +102,8 @@ impl LiveSource {
         keys.strings().map(Some).ok_or_else(|| unexpected("SCAN returned no keys"))
     }
 
-    /// Fetches the current value of each key. The result is `None` if the key does not exist, or if it is invalid and skipped.
+    /// Fetches the current value of each key. The result is `None` if the key does not exist, or if it is
+    /// invalid and skipped.
     ///
     /// # Errors
     /// If a key is invalid and may not be skipped.

@@ -1,4 +1,5 @@
-//! Sources of keys that can be read twice. The first pass validates every key, so that an invalid source changes nothing.
+//! Sources of keys that can be read twice. The first pass validates every key, so that an invalid source
+//! changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -34,7 +34,8 @@ impl KeyChecker {
         Self { target, value_bytes_max: None, skips_invalid, problems: BTreeSet::new(), first_problem: None }
     }
 
-    /// Returns why a key cannot be imported. `is_from_rdb` says that the RDB decoder has already validated its value.
+    /// Returns why a key cannot be imported. `is_from_rdb` says that the RDB decoder has already validated
+    /// its value.
     pub(crate) async fn problem(
         &mut self,
         namespace: &str,

@@ -1,4 +1,5 @@
-//! Limits the connections of a listener, so that connections without credentials cannot keep out those that have some.
+//! Limits the connections of a listener, so that connections without credentials cannot keep out those that
+//! have some.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -12,7 +13,8 @@ use tokio::time::Instant;
 
 use crate::limits::USER_CONNECTIONS_PER_FREE;
 
-/// The connections of one listener. If it is full, a new connection displaces the oldest one that has not authenticated.
+/// The connections of one listener. If it is full, a new connection displaces the oldest one that has not
+/// authenticated.
 #[derive(Debug)]
 pub struct Admission {
     connections_max: AtomicUsize,
@@ -79,10 +81,12 @@ impl Admission {
 }
 
 impl Ticket {
-    /// Records that the connection has authenticated. It is never displaced afterwards. The empty `user` has no limit.
+    /// Records that the connection has authenticated. It is never displaced afterwards. The empty `user` has
+    /// no limit.
     ///
     /// # Errors
-    /// If its user already has its share. That depends on the free connections, so some always remain for other users.
+    /// If its user already has its share. That depends on the free connections, so some always remain for
+    /// other users.
     pub fn authenticate(&self, user: &str) -> Result<(), TooManyConnections> {
         if self.user.get().is_some() {
             return Ok(());
@@ -115,8 +119,9 @@ impl Drop for Ticket {
 }
 
 impl Displaced {
-    /// Returns when the connection must close: because another needs its ticket, or because it has not authenticated
-    /// when `deadline` completes. Never returns once it has authenticated or dropped its ticket.
+    /// Returns when the connection must close: because another needs its ticket, or because it has not
+    /// authenticated when `deadline` completes. Never returns once it has authenticated or dropped its
+    /// ticket.
     pub async fn wait(self, deadline: impl Future<Output = ()>) {
         tokio::select! {
             biased;

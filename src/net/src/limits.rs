@@ -9,7 +9,8 @@ pub const FRAME_BYTES_MAX: usize = 80 << 20;
 /// Maximum bytes queued for one peer on one lane. Further messages are refused and not sent.
 pub const PEER_QUEUE_BYTES_MAX: usize = 128 << 20;
 /// Maximum bytes of the fragmented messages in one direction of a peer connection. They do not count towards
-/// [`PEER_QUEUE_BYTES_MAX`], so they cannot displace Raft messages. Further ones fail, and their senders retry.
+/// [`PEER_QUEUE_BYTES_MAX`], so they cannot displace Raft messages. Further ones fail, and their senders
+/// retry.
 pub const PEER_FRAGMENTED_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of messages queued for one peer on one lane.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 65_536;
@@ -35,8 +36,8 @@ pub const fn peer_heartbeat_interval(heartbeat_ms: u64) -> Duration {
 pub const ROUND_TRIP_SLOW_MS: u32 = 300;
 /// The longest round trip to which timeouts adapt, in ms.
 pub const ROUND_TRIP_ADAPTED_MS_MAX: u32 = 1000;
-/// How long a node's event loop may stall before the node loses its leaderships. The requests that arrive when the stall
-/// begins still reach the next leader within the default request timeout.
+/// How long a node's event loop may stall before the node loses its leaderships. The requests that arrive
+/// when the stall begins still reach the next leader within the default request timeout.
 pub const STALL_MAX: Duration = Duration::from_secs(4);
 /// Maximum bytes of commands in one proposal: a value of the largest size, and the data around it.
 pub const PROPOSAL_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (1 << 20);
@@ -53,5 +54,6 @@ const _: () = assert!(
 const _: () = assert!(quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
 /// How long a client may take to authenticate before a new connection to a full port displaces it.
 pub const CLIENT_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// A user may have this many connections to a port for each that is still free, so one user gets at most 16/17 of them.
+/// A user may have this many connections to a port for each that is still free, so one user gets at most
+/// 16/17 of them.
 pub const USER_CONNECTIONS_PER_FREE: usize = 16;

@@ -57,7 +57,8 @@ impl Listener for UnixListener {
     }
 }
 
-/// Listens with the longest backlog that the system allows, so that clients which all connect at once need not retry.
+/// Listens with the longest backlog that the system allows, so that clients which all connect at once need
+/// not retry.
 ///
 /// # Errors
 /// If the address cannot be bound.
@@ -85,8 +86,8 @@ fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(i32::MAX.unsigned_abs())
 }
 
-/// Listens on a Unix socket, which gets the file mode `mode` before any client can connect. Replaces a socket that a
-/// killed process has left behind.
+/// Listens on a Unix socket, which gets the file mode `mode` before any client can connect. Replaces a socket
+/// that a killed process has left behind.
 ///
 /// # Errors
 /// If the socket cannot be created, another process listens on it, or `path` is another kind of file.

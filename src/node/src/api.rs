@@ -35,7 +35,8 @@ use crate::{
 };
 
 impl Node {
-    /// Builds the data plane of a node. The caller serves peers with [`Self::serve_peer`], and runs the background tasks.
+    /// Builds the data plane of a node. The caller serves peers with [`Self::serve_peer`], and runs the
+    /// background tasks.
     pub fn new(
         storage: Storage,
         security: Security,
@@ -120,7 +121,8 @@ impl Node {
         self.write_many(&[command], deadline).await.swap_remove(0)
     }
 
-    /// Executes independent writes: a pipeline with [`Order::PerGroup`], each of whose commands gets a result.
+    /// Executes independent writes: a pipeline with [`Order::PerGroup`], each of whose commands gets a
+    /// result.
     pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
         let results =
             self.write_pipeline(writes, Order::PerGroup, ReplicationMode::SemiSync, deadline).await.results;
@@ -128,11 +130,12 @@ impl Node {
         results
     }
 
-    /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails individually.
+    /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails
+    /// individually.
     ///
-    /// They use the stronger of `weakest` and each namespace's replication mode. With `async`, an unconditional set returns
-    /// only `Reply::Done`. [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data
-    /// or is in a `sync` namespace.
+    /// They use the stronger of `weakest` and each namespace's replication mode. With `async`, an
+    /// unconditional set returns only `Reply::Done`. [`Order::Pipeline`] is relaxed if `ordered-pipelines` is
+    /// off, or if no command returns stored data or is in a `sync` namespace.
     pub async fn write_pipeline(
         &self,
         writes: &[Command],
@@ -170,8 +173,9 @@ impl Node {
         self.count_reads(&reads, found)
     }
 
-    /// Executes the reads of a pipeline. Unless they are `local` or `ordered-pipelines` is off, they appear to execute in
-    /// order, even across groups. To limit memory use and time, they may stop after the first `required`.
+    /// Executes the reads of a pipeline. Unless they are `local` or `ordered-pipelines` is off, they appear
+    /// to execute in order, even across groups. To limit memory use and time, they may stop after the first
+    /// `required`.
     pub async fn read_pipeline(
         &self,
         reads: &[Read],
@@ -214,8 +218,9 @@ impl Node {
         matches!(self.inner.requests.router.group_of_keys(keys.into_iter().map(Key::slot)), Ok(None))
     }
 
-    /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0
-    /// for a command on a small collection. Without a local replica, only a range of a collection counts as large.
+    /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale.
+    /// Returns 0 for a command on a small collection. Without a local replica, only a range of a collection
+    /// counts as large.
     pub fn estimate_read_bytes(&self, key: &Key, part: &ValuePart) -> usize {
         let value_len = || {
             let replica = self.inner.storage.replicas.get(self.group_of(key).ok()?)?;
@@ -258,15 +263,15 @@ impl Node {
         self.count_reads(reads, found)
     }
 
-    /// Returns a key's entry in this node's replica, if it is a collection of at least this version. It may be stale.
-    /// This takes constant time, because the elements are shared.
+    /// Returns a key's entry in this node's replica, if it is a collection of at least this version. It may
+    /// be stale. This takes constant time, because the elements are shared.
     pub fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
         self.inner.requests.views.local_collection(key, version)
     }
 
-    /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key has changed
-    /// and is no longer a collection. Progress extends the deadline. Also returns the charge for a copy from another
-    /// node, which the caller keeps for as long as the entry.
+    /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key
+    /// has changed and is no longer a collection. Progress extends the deadline. Also returns the charge for
+    /// a copy from another node, which the caller keeps for as long as the entry.
     pub async fn fetch_collection(
         &self,
         key: &Key,
@@ -319,8 +324,8 @@ impl Node {
         self.inner.requests.reader.count(scope, deadline).await
     }
 
-    /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across groups. If only some
-    /// groups fail, the outcome is unknown.
+    /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across
+    /// groups. If only some groups fail, the outcome is unknown.
     pub async fn flush(&self, namespace: Option<NamespaceId>, scope: Scope, deadline: Instant) -> Result<()> {
         trace::record_access(AccessKind::Write, 0, None);
         self.inner.requests.flush(namespace, scope, deadline).await
@@ -338,8 +343,8 @@ impl Node {
         self.inner.requests.import(keys, replaces, deadline).await
     }
 
-    /// Imports one chunk of a large value. The key is written after the last one. Fails with `conflict` if the transfer
-    /// must start again. If the result counts an existing key, no further chunks are needed.
+    /// Imports one chunk of a large value. The key is written after the last one. Fails with `conflict` if
+    /// the transfer must start again. If the result counts an existing key, no further chunks are needed.
     pub async fn import_chunk(
         &self,
         chunk: ImportChunk,
@@ -382,8 +387,8 @@ impl Node {
         }
     }
 
-    /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged. `None` stands
-    /// for all namespaces.
+    /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged.
+    /// `None` stands for all namespaces.
     pub fn syncs_writes(&self, namespace: Option<NamespaceId>) -> bool {
         self.inner.requests.router.metadata().is_some_and(|metadata| match namespace {
             Some(namespace) => metadata.replication_of(namespace) == ReplicationMode::Sync,
@@ -424,7 +429,8 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
+    /// Returns whether another node is down, or has been silent for so long that groups replace it as their
+    /// leader.
     pub fn has_failed(&self, node: NodeId) -> bool {
         self.inner.requests.router.has_failed(node)
     }

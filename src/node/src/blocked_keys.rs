@@ -1,7 +1,8 @@
 //! Blocking commands: waits at each group's leader until a key has an element to pop.
 //!
-//! The leader wakes only a few waiters at a time, so a waiter whose client has left would delay the others. A wait at
-//! another node is therefore cancelled when it is dropped, and the leader ends the waits of a node that fails.
+//! The leader wakes only a few waiters at a time, so a waiter whose client has left would delay the others. A
+//! wait at another node is therefore cancelled when it is dropped, and the leader ends the waits of a node
+//! that fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -48,8 +48,8 @@ impl Deadline {
         self.at
     }
 
-    /// Leaves at least the default request timeout for the next step. Call this when a part of a large value has
-    /// been transferred.
+    /// Leaves at least the default request timeout for the next step. Call this when a part of a large value
+    /// has been transferred.
     pub fn renew(&mut self) {
         self.extend_to(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
     }

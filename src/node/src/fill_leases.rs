@@ -7,8 +7,8 @@
 //!
 //! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`Fill::ABSENT`].
 //!
-//! If a node fetches the value for read-through, the lease's owner is its node id, so that waiting readers can revoke the
-//! lease when that node is down.
+//! If a node fetches the value for read-through, the lease's owner is its node id, so that waiting readers
+//! can revoke the lease when that node is down.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ use crate::limits::UNCACHEABLE_MS;
 use crate::locks::refusal;
 use crate::{Node, Read, ReadOk, WriteOk};
 
-/// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch concurrently instead of
-/// waiting for each other, like Varnish's hit-for-pass.
+/// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch
+/// concurrently instead of waiting for each other, like Varnish's hit-for-pass.
 const UNCACHEABLE: &str = "uncacheable";
 
 /// Options for a read that may acquire a fill lease.
@@ -85,8 +85,8 @@ impl FillLeases<'_> {
         self.fill_unless_fresh("", &key, Some(found), options, deadline).await
     }
 
-    /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading the key, if the
-    /// caller has done that.
+    /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading
+    /// the key, if the caller has done that.
     pub async fn fill_unless_fresh(
         &self,
         owner: &str,
@@ -144,8 +144,8 @@ impl FillLeases<'_> {
         self.node.inner.requests.router.await_health(node, |health| health.state == PeerState::Down).await;
     }
 
-    /// Acquires a fill lease, provided that it is free and the key has not changed since it was read. Otherwise returns
-    /// `None`.
+    /// Acquires a fill lease, provided that it is free and the key has not changed since it was read.
+    /// Otherwise returns `None`.
     async fn acquire_fill_lease(
         &self,
         key: &Key,
@@ -156,7 +156,8 @@ impl FillLeases<'_> {
     ) -> Result<Option<FillToken>> {
         let lease =
             AcquireLock { key: key.fill_lease(), owner: owner.to_owned(), ttl_ms: ttl.as_millis() as u64 };
-        // All clients are the same owner, so without the second condition they would renew each other's lease.
+        // All clients are the same owner, so without the second condition they would renew each other's
+        // lease.
         let watched = vec![(key.clone(), found.unchanged()), (key.fill_lease(), Condition::Absent)];
         // If the outcome is unknown, the lease simply expires.
         match self.node.locks().write_atomically(watched, vec![Command::AcquireLock(lease)], deadline).await {
@@ -173,8 +174,8 @@ impl FillLeases<'_> {
         self.write(Fill::value(set, token), deadline).await
     }
 
-    /// Deletes a key and caches its absence for `ttl_ms`, or until one of the `tags` is invalidated. With a token, does so only if the key has not
-    /// changed since the token was issued.
+    /// Deletes a key and caches its absence for `ttl_ms`, or until one of the `tags` is invalidated. With a
+    /// token, does so only if the key has not changed since the token was issued.
     pub async fn write_absent(
         &self,
         key: &Key,

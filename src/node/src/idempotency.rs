@@ -20,7 +20,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<WriteOk> {
         let (command, unwrap) = request.wrap(command)?;
-        // Across groups, the stored reply comes from a dry run, whose versions are not those that the keys get.
+        // Across groups, the stored reply comes from a dry run, whose versions are not those that the keys
+        // get.
         if self.spans_groups(command.keys()) {
             let detail = "the keys of an idempotent request must share a {hash tag}";
             return Err(Error::not_applied(ErrorKind::BadRequest, detail));

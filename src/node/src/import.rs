@@ -1,7 +1,7 @@
 //! Bulk import of entries from a backup or another store, batched into log entries.
 //!
-//! A large value arrives in one request for each chunk. Only its group keeps the state of that transfer, so the client can
-//! continue at any node. The group drops the chunks of a transfer that stalls.
+//! A large value arrives in one request for each chunk. Only its group keeps the state of that transfer, so
+//! the client can continue at any node. The group drops the chunks of a transfer that stalls.
 
 use std::collections::BTreeMap;
 
@@ -70,8 +70,8 @@ impl Requests {
         Ok(counts)
     }
 
-    /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the key exists
-    /// and is not to be replaced. A chunk may be repeated.
+    /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the
+    /// key exists and is not to be replaced. A chunk may be repeated.
     pub(crate) async fn import_chunk(
         &self,
         ImportChunk { id, sequence, stored_bytes, mut key, chunk, .. }: ImportChunk,

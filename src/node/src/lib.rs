@@ -1,4 +1,5 @@
-//! The data plane of a node, and the API that the protocol adapters (HTTP and RESP) call. Each layer uses only those before it:
+//! The data plane of a node, and the API that the protocol adapters (HTTP and RESP) call. Each layer uses
+//! only those before it:
 //!
 //! | Layer | Modules | Owns |
 //! |---|---|---|
@@ -10,15 +11,16 @@
 //! | Requests | `requests` | Nothing: it divides pipelines among the layers above in this table |
 //! | Features | `meta_group`, `watch`, `locks`, `read_through`, `mirror` and others | The state of one feature each |
 //!
-//! Reads and writes are methods of [`Node`]. It hands out the other components, as in `node.namespaces().list(deadline)`.
+//! Reads and writes are methods of [`Node`]. It hands out the other components, as in
+//! `node.namespaces().list(deadline)`.
 //!
 //! Guarantees:
 //! - Every request completes by its deadline.
 //! - A write is retried on another node only if it was certainly not proposed.
 //! - Every error states whether the request was certainly not applied or may have been.
 //!
-//! Any node accepts any key: [`Node::read`] and [`Node::write`] route the request to the group that owns the key's slot.
-//! The control plane in `quorate-cluster` starts and stops a node.
+//! Any node accepts any key: [`Node::read`] and [`Node::write`] route the request to the group that owns the
+//! key's slot. The control plane in `quorate-cluster` starts and stops a node.
 //!
 //! The node parses neither HTTP nor RESP. It leaves consensus within a group to `quorate-group`, and the
 //! semantics of commands to `quorate-state`.

@@ -17,11 +17,13 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const UNCACHEABLE_MS: u64 = 1000;
 /// Timeout for storing a value that read-through has fetched from the origin.
 pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
-/// How long a reader in a namespace that fails open waits for the cache, before it fetches the key from the origin.
+/// How long a reader in a namespace that fails open waits for the cache, before it fetches the key from the
+/// origin.
 pub const FAIL_OPEN_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
-/// Longest key that read-through fetches, in bytes. Servers reject longer URLs, which would open the circuit breaker.
+/// Longest key that read-through fetches, in bytes. Servers reject longer URLs, which would open the circuit
+/// breaker.
 pub const LOADED_KEY_BYTES_MAX: usize = 2048;
 /// Number of consecutive failures after which an origin's circuit breaker opens.
 pub const ORIGIN_FAILURES_MAX: u32 = 5;
@@ -35,7 +37,8 @@ pub const BROADCAST_BATCH_BYTES: usize = 128 << 10;
 pub const BROADCAST_TIME_SLICE: Duration = Duration::from_millis(5);
 /// The pause before a batch of messages is sent again.
 pub const BROADCAST_RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// The bytes of a group's latest keyspace events that a follower keeps, to publish them if it becomes the leader.
+/// The bytes of a group's latest keyspace events that a follower keeps, to publish them if it becomes the
+/// leader.
 pub const KEY_EVENTS_RETAINED_BYTES_MAX: usize = 1 << 20;
 /// How long a follower keeps those events.
 pub const KEY_EVENTS_RETAINED_MAX: Duration = Duration::from_secs(5);
@@ -47,11 +50,13 @@ pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
 pub const KEY_EVENTS_BATCH_BYTES_MAX: usize = 256 << 10;
 /// How long keyspace events pause before checking again whether the subscribers have caught up.
 pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
-/// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls behind.
+/// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls
+/// behind.
 pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long a remote leader waits for a blocked client before the client's node repeats the request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
-/// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the wait.
+/// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the
+/// wait.
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 /// Maximum number of admin operations in the cluster's history.
 pub const OPERATIONS_KEPT_MAX: usize = 64;
@@ -61,7 +66,8 @@ pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 pub const META_VOTERS_MAX: usize = 5;
 /// How often a write that waits for its reply checks whether the group has another leader.
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// How often a request tries to find the leader of a group that is down: at two replicas, and at a node that they name.
+/// How often a request tries to find the leader of a group that is down: at two replicas, and at a node that
+/// they name.
 pub const OUTAGE_ATTEMPTS: usize = 3;
 /// When a client should repeat a request that needs such a group, in ms.
 pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
@@ -81,22 +87,25 @@ pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 pub const CATCH_UP_ROUNDS_MAX: usize = 8;
 /// The most attempts of an optimistic transaction that extend its deadline and then fail.
 pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
-/// How long a request waits for this node's replica to catch up before it fetches a collection from the leader.
+/// How long a request waits for this node's replica to catch up before it fetches a collection from the
+/// leader.
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How often it checks the replica meanwhile.
 pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
 /// Time after which a group's leader resolves an unfinished cross-group transaction.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
-/// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its coordinator.
+/// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its
+/// coordinator.
 pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
-/// How long the parallel prepares of a first attempt wait for keys, in addition to the round trips between nodes. They may
-/// deadlock, and then give way after this time.
+/// How long the parallel prepares of a first attempt wait for keys, in addition to the round trips between
+/// nodes. They may deadlock, and then give way after this time.
 pub const TXN_UNORDERED_WAIT: Duration = Duration::from_millis(5);
 /// If the refusal of such a prepare arrives late, it waits again for this multiple of the delay.
 pub const TXN_WAIT_PER_DELAY: u32 = 3;
 /// The limit of each of those two waits.
 pub const TXN_UNORDERED_WAIT_MAX: Duration = Duration::from_millis(200);
-/// How long a prepare looks for its group's leader before its transaction unlocks the keys of the other groups.
+/// How long a prepare looks for its group's leader before its transaction unlocks the keys of the other
+/// groups.
 pub const TXN_LEADER_SEARCH_MAX: Duration = Duration::from_millis(50);
 /// How long the last known time of a group without a local replica serves as the start time of transactions.
 pub const TXN_START_TIME_AGE_MAX: Duration =
@@ -105,8 +114,8 @@ pub const TXN_START_TIME_AGE_MAX: Duration =
 pub const TXN_LARGE_BYTES: usize = 256 << 10;
 /// How long a coordinator waits for a participant before it checks with a read that the group is available.
 pub const TXN_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The group counts as unavailable if that read takes the request timeout divided by this number. That is longer than
-/// an election, and leaves time to repeat the requests that do not need the group.
+/// The group counts as unavailable if that read takes the request timeout divided by this number. That is
+/// longer than an election, and leaves time to repeat the requests that do not need the group.
 pub const TXN_PROBE_TIMEOUT_DIVISOR: u32 = 5;
 /// How often a group's leader checks for overdue cross-group transactions.
 pub const TXN_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
@@ -119,14 +128,17 @@ pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
 pub const ROUND_COMMANDS_MAX: usize = 16_384;
 /// Maximum estimated size of a round, in bytes. A larger prepare would be staged.
 pub const ROUND_BYTES_MAX: usize = 2 << 20;
-/// Replaces [`TXN_UNORDERED_WAIT`] for a round, which first lets the requests commit that waited for its predecessor.
+/// Replaces [`TXN_UNORDERED_WAIT`] for a round, which first lets the requests commit that waited for its
+/// predecessor.
 pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
 /// How long an ordered prepare of a round waits for its keys at first.
 pub const ROUND_PATIENCE: Duration = Duration::from_millis(100);
-/// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a request.
-/// A round that gives up loses its place in the queues of its keys, so the second attempt should be the last.
+/// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a
+/// request. A round that gives up loses its place in the queues of its keys, so the second attempt should be
+/// the last.
 pub const ROUND_PATIENCE_FACTOR: u32 = 16;
-/// The requests for a key wait outside the rounds once one transaction has locked or latched it for this long.
+/// The requests for a key wait outside the rounds once one transaction has locked or latched it for this
+/// long.
 pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
 /// The pause before such a request joins the queue again. It is short enough to notice each new holder.
 pub const ROUND_BLOCKED_PAUSE: Duration = Duration::from_millis(20);
@@ -136,20 +148,20 @@ pub const ROUND_SCREENED_FOR: Duration = Duration::from_secs(1);
 pub const ROUND_TIMES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many failures at another node, a request joins the rounds of its own node.
 pub const ROUND_FORWARDS_MAX: u32 = 2;
-/// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with a new
-/// deadline.
+/// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with
+/// a new deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
 /// the keys are read in a transaction.
 pub const CONSISTENT_READ_ATTEMPTS_MAX: usize = 3;
-/// Maximum number of pipelined reads in several groups that are attempted at once. Those that follow a concurrently
-/// written key are repeated.
+/// Maximum number of pipelined reads in several groups that are attempted at once. Those that follow a
+/// concurrently written key are repeated.
 pub const ORDERED_READS_MAX: usize = 256;
-/// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller resubmits the
-/// rest, with a new deadline.
+/// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller
+/// resubmits the rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
-/// The round trips by which the timeout of a read or a proposal is extended: one to the leader, one to a quorum, and
-/// one for each of them that must wait for the previous batch.
+/// The round trips by which the timeout of a read or a proposal is extended: one to the leader, one to a
+/// quorum, and one for each of them that must wait for the previous batch.
 pub const REQUEST_ROUND_TRIPS: u32 = 4;
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
@@ -170,11 +182,11 @@ pub const META_TIMEOUT: Duration = Duration::from_secs(5);
 pub const META_CONFLICTS_MAX: usize = 20;
 /// Timeout of administrative RPCs between nodes.
 pub const ADMIN_RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas of the
-/// node's other groups.
+/// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas
+/// of the node's other groups.
 pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
-/// Number of changes after which a group takes a snapshot, however little log they take. A group with more keys waits for one
-/// change for each key.
+/// Number of changes after which a group takes a snapshot, however little log they take. A group with more
+/// keys waits for one change for each key.
 pub const SNAPSHOT_CHANGES: u64 = 500_000;
 /// During a bulk load, snapshots wait for this multiple of `snapshot-log` and of [`SNAPSHOT_CHANGES`].
 pub const SNAPSHOT_FILLING_FACTOR: u64 = 4;
@@ -190,17 +202,20 @@ pub const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(60);
 pub const SNAPSHOT_STAGGER_STEPS: u32 = 16;
 /// Delay before a node repeats its request for a peer's snapshot.
 pub const REPAIR_RETRY: Duration = Duration::from_millis(500);
-/// How long the repair of a corrupt snapshot waits without a message from the peer, which may first have to take a snapshot.
+/// How long the repair of a corrupt snapshot waits without a message from the peer, which may first have to
+/// take a snapshot.
 pub const REPAIR_STALLED_MAX: Duration = Duration::from_secs(3600);
 /// The timeout of the request for that snapshot. Only [`REPAIR_STALLED_MAX`] is meant to end it.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of measurements of the volume of which the largest counts. One that overlaps a purge misses files.
+/// The number of measurements of the volume of which the largest counts. One that overlaps a purge misses
+/// files.
 pub const VOLUME_SAMPLES: usize = 3;
 /// How often a write that waits for the writes in flight checks the disk again.
 pub const DISK_ADMISSION_POLL: Duration = Duration::from_millis(1);
-/// While less than this many bytes of data still fit on the volume, the values that a write copies are counted.
+/// While less than this many bytes of data still fit on the volume, the values that a write copies are
+/// counted.
 pub const DISK_COPIES_COUNTED_BELOW_BYTES: usize = 1 << 30;
 /// How long a connection waits for free memory before it reads more of a large request anyway.
 pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -216,8 +231,8 @@ pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
 pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of frozen views of a node, beyond which clients get no further ones.
 pub const FROZEN_VIEWS_MAX: usize = 16_384;
-/// The frozen views of clients may retain `memory-max` divided by this number in data that has since been deleted or
-/// replaced. Beyond that, the largest ones are dropped.
+/// The frozen views of clients may retain `memory-max` divided by this number in data that has since been
+/// deleted or replaced. Beyond that, the largest ones are dropped.
 pub const FROZEN_VIEWS_MEMORY_DIVISOR: u64 = 4;
 /// How long a reader waits for a piece of a frozen view at another node.
 pub const FROZEN_VIEW_PIECE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -225,18 +240,19 @@ pub const FROZEN_VIEW_PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const FROZEN_VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum bytes of values that one batch of reads returns. Its further reads get `too-large`.
 pub const READ_BATCH_BYTES_MAX: usize = 64 << 20;
-/// When the replies to a batch of writes contain this many bytes, its remaining writes are not proposed. They get
-/// `too-large`; a Redis connection sends the replies so far and then resumes.
+/// When the replies to a batch of writes contain this many bytes, its remaining writes are not proposed. They
+/// get `too-large`; a Redis connection sends the replies so far and then resumes.
 pub const WRITE_BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
-/// A full node accepts commands that only add metadata, such as `XREADGROUP`, until it exceeds its memory limit by one
-/// part in this many.
+/// A full node accepts commands that only add metadata, such as `XREADGROUP`, until it exceeds its memory
+/// limit by one part in this many.
 pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
-/// A full node accepts the scripts that Redis runs when its memory is full, until it exceeds its memory limit by one part
-/// in this many.
+/// A full node accepts the scripts that Redis runs when its memory is full, until it exceeds its memory limit
+/// by one part in this many.
 pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
-/// While its replica's staleness is unknown, a local read waits for the request timeout divided by this number.
+/// While its replica's staleness is unknown, a local read waits for the request timeout divided by this
+/// number.
 pub const FIRST_REFRESH_DIVISOR: u64 = 25;
 /// How often a node without a replica of the meta group checks whether one has been opened.
 pub const META_POLL: Duration = Duration::from_millis(20);

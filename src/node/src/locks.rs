@@ -99,7 +99,8 @@ impl Locks<'_> {
                 }
                 other => return Err(refusal(other).group(group)),
             };
-            // Waiters only read until the lock is free, so that each renewal does not cost a write for each of them.
+            // Waiters only read until the lock is free, so that each renewal does not cost a write for each
+            // of them.
             while current.owner != request.owner {
                 if Instant::now() >= wait_until {
                     return Ok(LockResult::Busy(current));
@@ -146,8 +147,9 @@ impl Locks<'_> {
 
     /// Executes an if-then-else transaction if the fencing token is still current.
     ///
-    /// The fence cannot be one more comparison, because a stale token must prevent both branches. The branch is
-    /// therefore chosen here, and commits in a transaction that watches the lock and the reason for the choice.
+    /// The fence cannot be one more comparison, because a stale token must prevent both branches. The branch
+    /// is therefore chosen here, and commits in a transaction that watches the lock and the reason for the
+    /// choice.
     ///
     /// # Errors
     /// `version-mismatch` if the token is stale, and the errors of any write.
@@ -180,7 +182,8 @@ impl Locks<'_> {
         Ok(current.unchanged(&fence.lock))
     }
 
-    /// Returns whether all comparisons are true, and adds the conditions that preserve this result to `watched`.
+    /// Returns whether all comparisons are true, and adds the conditions that preserve this result to
+    /// `watched`.
     async fn compare(
         &self,
         compared: &[(Key, Condition)],

@@ -21,7 +21,8 @@ use crate::metadata::{ClusterMetadata, STAMPS};
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
-/// One part in this many of a node's memory for keys is never lent to a group, so that the others can grow until the next round.
+/// One part in this many of a node's memory for keys is never lent to a group, so that the others can grow
+/// until the next round.
 const UNLENT_DIVISOR: u64 = 8;
 
 /// The data for computing each group's share of the cluster's memory.
@@ -48,8 +49,8 @@ impl<'a> Shares<'a> {
         Self { metadata, slots, nodes }
     }
 
-    /// Returns the quotas of this node's groups, adjusted to the memory that they use. `used` has the bytes of the groups on
-    /// other nodes, as last reported.
+    /// Returns the quotas of this node's groups, adjusted to the memory that they use. `used` has the bytes
+    /// of the groups on other nodes, as last reported.
     pub fn local_quotas(
         &self,
         groups: &[Arc<Group>],
@@ -107,8 +108,8 @@ impl<'a> Shares<'a> {
         })
     }
 
-    /// Returns the namespaces of mirror stamps that count towards the quota of their keys' namespace. An operator can
-    /// exempt one by giving it a quota of its own.
+    /// Returns the namespaces of mirror stamps that count towards the quota of their keys' namespace. An
+    /// operator can exempt one by giving it a quota of its own.
     fn stamp_owners(&self) -> BTreeMap<NamespaceId, NamespaceId> {
         let has_quota =
             |id| self.metadata.settings.get(&id).is_some_and(|own| own.memory_max_bytes.is_some());
@@ -125,9 +126,9 @@ impl<'a> Shares<'a> {
 
 /// Returns the quota of each of a node's groups, given its share and the bytes that it uses.
 ///
-/// Keys that cannot be evicted may take a group beyond its share. The other groups must then use less than theirs, or
-/// the node would exceed its limit: each gets what it uses, plus its part of the free or missing memory. A quota never
-/// exceeds the share, because the other groups may fill theirs before the next round.
+/// Keys that cannot be evicted may take a group beyond its share. The other groups must then use less than
+/// theirs, or the node would exceed its limit: each gets what it uses, plus its part of the free or missing
+/// memory. A quota never exceeds the share, because the other groups may fill theirs before the next round.
 fn adjust_to_usage(groups: &[(u64, u64)]) -> Vec<u64> {
     let total = groups.iter().fold(0, |total: u64, (own, _)| total.saturating_add(*own));
     let total_used: u64 = groups.iter().map(|(_, used)| used).sum();

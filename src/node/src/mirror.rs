@@ -213,7 +213,8 @@ pub struct Mirror<'a> {
 impl Mirror<'_> {
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
     /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
-    /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left out.
+    /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left
+    /// out.
     pub async fn states(
         &self,
         namespace: &str,

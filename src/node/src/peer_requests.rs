@@ -169,8 +169,8 @@ impl Node {
     }
 }
 
-/// Runs `work` until it first waits, and spawns the rest. With several threads, tasks do not start in the order in
-/// which they were spawned.
+/// Runs `work` until it first waits, and spawns the rest. With several threads, tasks do not start in the
+/// order in which they were spawned.
 fn spawn_in_order(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     // The caller may have exhausted its cooperative budget, which would suspend `work` before it has begun.

@@ -96,11 +96,13 @@ impl ReadOk {
 pub enum Order {
     /// The order of the pipeline, for every observer and in any number of groups.
     Pipeline,
-    /// The order of the pipeline within each group. Groups execute their shares independently, and to the end.
+    /// The order of the pipeline within each group. Groups execute their shares independently, and to the
+    /// end.
     PerGroup,
 }
 
-/// The leading commands of a pipeline that were executed. The others have had no effect, and must be submitted again.
+/// The leading commands of a pipeline that were executed. The others have had no effect, and must be
+/// submitted again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completed<T> {
     /// The result of each executed command.
@@ -112,14 +114,16 @@ pub struct Completed<T> {
 /// The reason why a pipeline has stopped early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
-    /// The results have reached their size limit, or the pipeline its time slice. There is at least one result.
+    /// The results have reached their size limit, or the pipeline its time slice. There is at least one
+    /// result.
     Limit,
     /// The leader lacks memory or disk space, but the next command needs none. It may succeed on its own.
     OutOfSpace,
 }
 
 impl<T> Completed<T> {
-    /// Returns the results of the leading commands out of `count`, which have stopped at a limit if they are fewer.
+    /// Returns the results of the leading commands out of `count`, which have stopped at a limit if they are
+    /// fewer.
     pub(crate) fn prefix(results: Vec<Result<T>>, count: usize) -> Self {
         Self { stop: (results.len() < count).then_some(Stop::Limit), results }
     }

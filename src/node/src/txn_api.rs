@@ -17,8 +17,9 @@ impl Node {
         OptimisticTxn::new(&self.inner.requests.coordinator, deadline)
     }
 
-    /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message if this node has
-    /// replicas of the keys and the values are small. A `local` read would also run a round to keep the staleness low.
+    /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message if
+    /// this node has replicas of the keys and the values are small. A `local` read would also run a round to
+    /// keep the staleness low.
     pub async fn read_optimistically(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
         let Some(found) = self.inner.requests.reader.read_own_replicas(&reads).await else {
             return self.read_many(reads, deadline).await;
@@ -37,10 +38,10 @@ impl Node {
 
     /// Commits a transaction, and releases its latches.
     ///
-    /// With latches, the commit does not wait for keys that others have latched or locked, because that could deadlock. With
-    /// a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead, and the caller should latch the keys and try again.
-    /// If a delegated commit is rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its
-    /// own part.
+    /// With latches, the commit does not wait for keys that others have latched or locked, because that could
+    /// deadlock. With a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead,
+    /// and the caller should latch the keys and try again. If a delegated commit is rejected with
+    /// `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its own part.
     pub async fn commit(
         &self,
         mut txn: Txn,

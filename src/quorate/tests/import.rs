@@ -1,4 +1,5 @@
-//! `quorate import` from files and clusters: validation, `--dry-run`, `--skip-invalid`, and the outcome of a failure.
+//! `quorate import` from files and clusters: validation, `--dry-run`, `--skip-invalid`, and the outcome of a
+//! failure.
 //!
 //! Imports from a running Redis are tested by `cluster-tests/compat/migration/test_import.py`.
 

@@ -13,7 +13,8 @@ use tokio::net::TcpListener;
 
 use crate::support::{Cluster, Redis, eventually};
 
-/// Starts an origin that sends the key as `Cache-Control` and the number of the request as the value, and makes it the loader.
+/// Starts an origin that sends the key as `Cache-Control` and the number of the request as the value, and
+/// makes it the loader.
 async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();

@@ -147,7 +147,8 @@ impl Nodes {
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 
-    /// Lowers the last ID of the stream in a stopped node's snapshot below its top entry, 5-1, and purges the log.
+    /// Lowers the last ID of the stream in a stopped node's snapshot below its top entry, 5-1, and purges the
+    /// log.
     async fn invalidate_snapshot(&self, node: usize) {
         let store = SnapshotStore::open(self.data(node).join("snapshots")).unwrap();
         let snapshot = store.current(GROUP).unwrap();

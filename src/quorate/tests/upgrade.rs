@@ -1,7 +1,7 @@
 //! Upgrade tests: this version must read the data directory and the backups that version 0.1.0 wrote.
 //!
-//! `src/quorate/tests/fixtures/create` wrote the fixtures, and describes them. The results depend neither on the date
-//! nor on the addresses that the node had.
+//! `src/quorate/tests/fixtures/create` wrote the fixtures, and describes them. The results depend neither on
+//! the date nor on the addresses that the node had.
 
 use std::fs;
 use std::path::Path;
@@ -45,8 +45,8 @@ const CONTENTS: &[(&str, &str)] = &[
 const DEADLINES: [&str; 2] = ["EXPIRETIME @:expiring", "HEXPIRETIME @:hash FIELDS 1 expiring"];
 /// The start of the year 3000, as Unix time.
 const DEADLINE_S: u64 = 32_503_680_000;
-/// Group time never moves backwards, so deadlines appear earlier on a machine whose clock is behind the time at
-/// which the fixtures were written.
+/// Group time never moves backwards, so deadlines appear earlier on a machine whose clock is behind the time
+/// at which the fixtures were written.
 const DEADLINE_TOLERANCE_S: u64 = 100 * 365 * 24 * 3600;
 
 /// Unpacks one archive of the fixtures into a new directory.

@@ -4,8 +4,9 @@
 //! when an attempt succeeds or its timeout expires. Nothing is popped between an empty attempt and the
 //! timeout reply, so no element is lost.
 //!
-//! Clients that pop from the same keys with the same command are interchangeable, so only the longest-waiting ones are
-//! *active*: they wait at the leader, and retry after a leader change. The others queue until an active one finishes.
+//! Clients that pop from the same keys with the same command are interchangeable, so only the longest-waiting
+//! ones are *active*: they wait at the leader, and retry after a leader change. The others queue until an
+//! active one finishes.
 //!
 //! `WAIT` and `SHUTDOWN` block in the same way, but on [something else](Awaited) than keys.
 
@@ -215,8 +216,8 @@ impl BlockedCommand {
                 }
                 Awaited::Shutdown => return std::future::pending().await,
             }
-            // The leader reports the deletion of a stream only to active consumers, so one that has queued must look
-            // for itself.
+            // The leader reports the deletion of a stream only to active consumers, so one that has queued
+            // must look for itself.
             if let Some(ticket) = &mut self.ticket
                 && ticket.activate().await
                 && self.is_consumer

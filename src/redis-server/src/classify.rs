@@ -1,7 +1,7 @@
 //! The one place that decides how a data command is executed, in a pipeline, in a `MULTI` block or over HTTP.
 //!
-//! There are two executors. The log executes store commands, and an [overlay](crate::scripting) executes whatever needs
-//! intermediate results or much time. A script always has an overlay.
+//! There are two executors. The log executes store commands, and an [overlay](crate::scripting) executes
+//! whatever needs intermediate results or much time. A script always has an overlay.
 
 use bytes::Bytes;
 use quorate_base::key::Key;
@@ -31,7 +31,8 @@ pub(crate) enum Route {
     Overlay,
 }
 
-/// Returns whether a command goes to an overlay without being planned, because that would stall the event loop.
+/// Returns whether a command goes to an overlay without being planned, because that would stall the event
+/// loop.
 #[inline]
 pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
     let is_large = |argument: &Bytes| {

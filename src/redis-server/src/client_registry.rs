@@ -52,7 +52,8 @@ pub(crate) struct RespClient {
     pub(crate) subscriptions: [AtomicUsize; 3],
     /// Whether the server has closed the connection. Its queued messages and later commands are dropped.
     is_closed: AtomicBool,
-    /// Whether the connection is broken, so that no reply can arrive. The commands that were received are still executed.
+    /// Whether the connection is broken, so that no reply can arrive. The commands that were received are
+    /// still executed.
     is_broken: AtomicBool,
     /// Whether a command runs that [`Self::unless_gone`] can cancel.
     is_computing: AtomicBool,

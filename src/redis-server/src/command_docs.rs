@@ -1,5 +1,5 @@
-//! Generates `docs/reference/redis-compatibility.md` from the command specs. A test checks that the file is up to date.
-//! Regenerate it with `UPDATE_DOCS=1 cargo test -p quorate-redis-server redis_commands`.
+//! Generates `docs/reference/redis-compatibility.md` from the command specs. A test checks that the file is
+//! up to date. Regenerate it with `UPDATE_DOCS=1 cargo test -p quorate-redis-server redis_commands`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -37,8 +37,8 @@ pub(crate) struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they fetch the whole
-    /// value, which every replica would store as their reply.
+    /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they
+    /// fetch the whole value, which every replica would store as their reply.
     pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
         self.is_cheap && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
     }
@@ -86,7 +86,8 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
     buckets[bucket_of(name)].iter().copied().find(|entry| entry.spec.is_named(name))
 }
 
-/// Hashes the start of a name, in upper or lower case. The table is fixed, so a client cannot make it degenerate.
+/// Hashes the start of a name, in upper or lower case. The table is fixed, so a client cannot make it
+/// degenerate.
 fn bucket_of(name: &[u8]) -> usize {
     let hash =
         name.iter().take(HASHED_BYTES_MAX).fold(0_usize, |hash, byte| hash * 31 + usize::from(byte | 0x20));

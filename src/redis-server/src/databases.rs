@@ -1,5 +1,5 @@
-//! Refuses the database numbers of deleted namespaces, whose keys no backup would restore. Planning is pure and
-//! knows only the range of numbers, so the gaps in that range are checked here.
+//! Refuses the database numbers of deleted namespaces, whose keys no backup would restore. Planning is pure
+//! and knows only the range of numbers, so the gaps in that range are checked here.
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
@@ -16,7 +16,8 @@ pub(crate) fn check_exists(node: &ClusterNode, database: NamespaceId) -> Result<
     if node.namespaces().exists(database) { Ok(()) } else { Err(Value::err("DB index is out of range")) }
 }
 
-/// Refuses a command that uses keys if the selected database was deleted. Others, such as `SELECT`, still work.
+/// Refuses a command that uses keys if the selected database was deleted. Others, such as `SELECT`, still
+/// work.
 pub(crate) fn check_selected(
     node: &ClusterNode,
     kind: CommandKind,

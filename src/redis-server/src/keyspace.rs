@@ -1,5 +1,5 @@
-//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and reports the
-//! statistics of `OBJECT` and `MEMORY STATS`.
+//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and
+//! reports the statistics of `OBJECT` and `MEMORY STATS`.
 //!
 //! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
 //! node leads, because Redis Cluster clients query every node.

@@ -1,4 +1,5 @@
-//! Replies that are built and encoded off the event loop, and sent piece by piece (`docs/design/large-values.md`).
+//! Replies that are built and encoded off the event loop, and sent piece by piece
+//! (`docs/design/large-values.md`).
 
 use std::fmt;
 
@@ -100,7 +101,8 @@ impl LargeReply {
         }
     }
 
-    /// Returns the next bytes of the reply, or `None` at its end. The reply is unusable after an error or a cancellation.
+    /// Returns the next bytes of the reply, or `None` at its end. The reply is unusable after an error or a
+    /// cancellation.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<BytesMut>> {
         let mut elements: Option<Bytes> = None;
         if self.encoder.is_done() {

@@ -3,15 +3,15 @@
 //!
 //! Create one [`Resp`] for a node, and call [`Resp::serve`] for each Redis port; [`ListenerKind`] selects the
 //! standalone or the Redis Cluster behaviour. `quorate-commands` plans the data commands, and this crate
-//! executes the plans on the [`quorate_cluster::ClusterNode`]. It also implements the commands that depend on the
-//! connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
+//! executes the plans on the [`quorate_cluster::ClusterNode`]. It also implements the commands that depend on
+//! the connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
 //!
 //! Guarantees:
 //!
 //! - Replies are sent in request order and match those of Redis 7.0.
 //! - No client input causes a panic or lets a connection exceed its limits.
-//! - An error that starts with `UNKNOWN`, or a connection that closes before the reply, means that a write may
-//!   have been applied. Any other error means that it was not.
+//! - An error that starts with `UNKNOWN`, or a connection that closes before the reply, means that a write
+//!   may have been applied. Any other error means that it was not.
 
 #![forbid(unsafe_code)]
 

@@ -9,26 +9,30 @@ pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of one connection's commands that are executed as a batch: as many as fit into one Raft log
 /// entry.
 pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_base::limits::BATCH_COMMANDS_MAX;
-/// Maximum number of one connection's writes in a batch that may each need a cross-group transaction of their own,
-/// such as `RENAME`. They may wait for each other, and share a deadline.
+/// Maximum number of one connection's writes in a batch that may each need a cross-group transaction of their
+/// own, such as `RENAME`. They may wait for each other, and share a deadline.
 pub const RESP_BATCH_TXNS_MAX: usize = 16;
-/// Maximum number of one connection's commands in a batch whose keys are in several slots. They share a deadline.
+/// Maximum number of one connection's commands in a batch whose keys are in several slots. They share a
+/// deadline.
 pub const RESP_RUN_CROSS_SLOT_MAX: usize = 256;
-/// Maximum number of commands of a `MULTI`, and of arguments of a read or a `DEL`, that share a batch with writes.
+/// Maximum number of commands of a `MULTI`, and of arguments of a read or a `DEL`, that share a batch with
+/// writes.
 pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
-/// Maximum number of keys that a `DEL` removes atomically. A transaction delays the other writes of its groups, so a
-/// larger `DEL` is executed in parts.
+/// Maximum number of keys that a `DEL` removes atomically. A transaction delays the other writes of its
+/// groups, so a larger `DEL` is executed in parts.
 pub const ATOMIC_DELETE_KEYS_MAX: usize = 100_000;
 /// Maximum total length of those keys. It leaves room for their encoding in one proposal.
 pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING / 2;
-/// The number of conflicts after which a pop from several keys is executed like a script, which can latch them.
+/// The number of conflicts after which a pop from several keys is executed like a script, which can latch
+/// them.
 pub const POP_CONFLICTS_MAX: usize = 2;
-/// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
+/// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the
+/// requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 /// A read of a larger value does not share a batch with writes, because every replica would store its reply.
 pub const RESP_LOGGED_VALUE_BYTES_MAX: usize = 16 << 10;
-/// Maximum estimated size of all values that a batch with writes reads. All connections of a node share the space for
-/// stored replies.
+/// Maximum estimated size of all values that a batch with writes reads. All connections of a node share the
+/// space for stored replies.
 pub const RESP_RUN_READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
@@ -60,15 +64,16 @@ pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;
 pub const RESP_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a closing connection checks whether the client has received its replies.
 pub const RESP_DELIVERY_POLL: Duration = Duration::from_millis(10);
-/// How long a connection that seems idle waits, after it has sent its FIN, for a command that was already in transit.
+/// How long a connection that seems idle waits, after it has sent its FIN, for a command that was already in
+/// transit.
 pub const RESP_IDLE_LINGER_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long commands in flight may take to finish when a RESP listener stops.
 pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one attempt of a blocking pop waits to read its keys. Without a quorum, the command must still time out
-/// before its client does, or a later attempt could pop an element for a client that has left.
+/// How long one attempt of a blocking pop waits to read its keys. Without a quorum, the command must still
+/// time out before its client does, or a later attempt could pop an element for a client that has left.
 pub const BLOCKED_READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of a node's clients that wait at the leader with the same pop on the same keys. The others queue on
-/// their own node, where they cost nothing.
+/// Maximum number of a node's clients that wait at the leader with the same pop on the same keys. The others
+/// queue on their own node, where they cost nothing.
 pub const BLOCKED_CLIENTS_ACTIVE_MAX: usize = 32;
 /// Maximum bytes of matching keys that `KEYS` returns. With more, it is refused.
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
@@ -76,7 +81,8 @@ pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The number of TCP keepalive probes without a response after which a connection is closed.
 pub const RESP_KEEPALIVE_PROBES: u32 = 3;
-/// Maximum bytes of the commands of one transaction that wait for `EXEC`. It fits one value of the largest size.
+/// Maximum bytes of the commands of one transaction that wait for `EXEC`. It fits one value of the largest
+/// size.
 pub const RESP_QUEUED_BYTES_MAX: usize = quorate_net::limits::PROPOSAL_BYTES_MAX;
 /// An argument of at least this many bytes fills most of its read buffer, so it is kept without being copied.
 pub const RESP_SHARED_ARGUMENT_BYTES_MIN: usize = 2 * RESP_READ_AHEAD_BYTES_MAX;
@@ -99,10 +105,11 @@ pub const RESP_OUTPUT_BYTES_MAX: usize = 64 << 20;
 pub const RESP_STALL_MAX: Duration = Duration::from_secs(30);
 /// With this many bytes of unsent replies, a pipeline pauses until the client has read some of them.
 pub const RESP_OUTPUT_PAUSE_BYTES: usize = 1 << 20;
-/// How long a pipeline pauses for a client that reads nothing. Many clients send a whole pipeline before they read
-/// the first reply, so a pause without a timeout would deadlock.
+/// How long a pipeline pauses for a client that reads nothing. Many clients send a whole pipeline before they
+/// read the first reply, so a pause without a timeout would deadlock.
 pub const RESP_OUTPUT_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// With this many unsent bytes, further messages stay in a subscriber's queue, where all subscribers share one copy.
+/// With this many unsent bytes, further messages stay in a subscriber's queue, where all subscribers share
+/// one copy.
 pub const SUBSCRIBER_OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of channels and patterns to which one connection subscribes.
 pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
@@ -114,15 +121,18 @@ pub const MONITOR_LINE_BYTES_MAX: usize = 2 << 10;
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 /// Maximum bytes of messages queued for one subscriber: the default of Redis.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
-/// The most that one message counts towards [`SUBSCRIBER_BYTES_MAX`], so that a message of the largest size does not
-/// disconnect its subscribers. The client memory limit counts all of it.
+/// The most that one message counts towards [`SUBSCRIBER_BYTES_MAX`], so that a message of the largest size
+/// does not disconnect its subscribers. The client memory limit counts all of it.
 pub const SUBSCRIBER_MESSAGE_BYTES_MAX: usize = SUBSCRIBER_BYTES_MAX / 4;
-/// With this many bytes queued for one of their subscribers, keyspace notifications pause so that it can catch up.
+/// With this many bytes queued for one of their subscribers, keyspace notifications pause so that it can
+/// catch up.
 pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
-/// Keyspace notifications do not pause for a subscriber whose socket has been full for this long. Linux reports a socket
-/// as writable only when a third of its send buffer is free, so the client may have to read over 1 MiB in this time.
+/// Keyspace notifications do not pause for a subscriber whose socket has been full for this long. Linux
+/// reports a socket as writable only when a third of its send buffer is free, so the client may have to read
+/// over 1 MiB in this time.
 pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards its timeout.
+/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards its
+/// timeout.
 pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(50);
 /// How often a node checks for tracking clients whose invalidations are overdue.
 pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -133,37 +143,44 @@ pub const TRACKED_KEYS_MAX: usize = 250_000;
 pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
-/// The script worker threads for each CPU. A user may use one for scripts and one for commands on large values.
+/// The script worker threads for each CPU. A user may use one for scripts and one for commands on large
+/// values.
 pub const SCRIPT_THREADS_PER_CORE: usize = 3;
-/// The bytes of writes that a user's scripts, or its commands on large values, may have waiting for their commit. Further
-/// ones keep their threads until there is capacity. A larger result commits alone.
+/// The bytes of writes that a user's scripts, or its commands on large values, may have waiting for their
+/// commit. Further ones keep their threads until there is capacity. A larger result commits alone.
 pub const SCRIPT_RESULTS_BYTES_MAX: usize = 16 << 20;
 /// A result of up to this many bytes does not count towards that limit.
 pub const SCRIPT_SMALL_RESULT_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may stay open without authenticating, if authentication is enabled.
 pub const RESP_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a script that cannot write runs without latches. It needs another run for keys that it has not declared.
+/// How often a script that cannot write runs without latches. It needs another run for keys that it has not
+/// declared.
 pub const READ_ONLY_RUNS_MAX: usize = 3;
-/// The most heavy reads of collections that one user may have in progress on a node: half of those of all clients.
+/// The most heavy reads of collections that one user may have in progress on a node: half of those of all
+/// clients.
 pub const HEAVY_READS_PER_USER_MAX: usize = quorate_base::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts with the same first key that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Number of a cross-group script's first keys by which it can join the queue of other scripts.
 pub const SCRIPT_SHARED_KEYS_MAX: usize = 16;
-/// Maximum number of keys that a batch of scripts may read or write, besides those that a transaction's commands name.
+/// Maximum number of keys that a batch of scripts may read or write, besides those that a transaction's
+/// commands name.
 pub const SCRIPT_KEYS_MAX: usize = 65_536;
 /// Number of keys that `FLUSHDB` in a script or transaction reads at once.
 pub const SCRIPT_FLUSH_READ_KEYS: usize = 512;
-/// Maximum bytes of keys and values that a batch of scripts may read or write, not counting large collections.
+/// Maximum bytes of keys and values that a batch of scripts may read or write, not counting large
+/// collections.
 pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
-/// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are fetched.
+/// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are
+/// fetched.
 pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
 /// Maximum number of dry runs at other nodes for a batch of scripts. After that, the collections are fetched.
 pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
-/// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker thread cannot be
-/// interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
+/// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker
+/// thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
 pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
-/// How much later than its deadline a command on large collections, or the transfer of a script's result, may end.
+/// How much later than its deadline a command on large collections, or the transfer of a script's result, may
+/// end.
 pub const SCRIPT_EXTENSION_MAX: Duration = Duration::from_secs(45);
 /// A `DUMP` or `RESTORE` of more bytes than this runs on a worker thread, like a script.
 pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
@@ -179,7 +196,8 @@ pub const RESP_RATE_INTERVAL: Duration = Duration::from_secs(1);
 pub const RESP_ERROR_CODES_MAX: usize = 128;
 /// Longest error code that `INFO errorstats` lists, in bytes. Longer ones are counted as `ERR`.
 pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
-/// The most steps for matching the channel of one message against the patterns on a node. A step takes about 1.5 ns.
+/// The most steps for matching the channel of one message against the patterns on a node. A step takes about
+/// 1.5 ns.
 pub const PATTERN_STEPS_MAX: usize = 32 << 20;
 /// A run checks its time slice whenever it has built this many bytes of replies.
 pub(crate) const RESP_YIELD_CHECK_BYTES: usize = 8 << 10;

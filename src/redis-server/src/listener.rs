@@ -1,7 +1,8 @@
 //! The RESP listeners: accept connections up to a limit, and shut down gracefully.
 //!
-//! The listeners of one kind together have at most `resp-connections` open connections. Further clients get Redis's "max number of
-//! clients" error, unless they can displace a connection that has not authenticated. After `stop`, no connection outlives the shutdown timeout.
+//! The listeners of one kind together have at most `resp-connections` open connections. Further clients get
+//! Redis's "max number of clients" error, unless they can displace a connection that has not authenticated.
+//! After `stop`, no connection outlives the shutdown timeout.
 
 use std::future::Future;
 use std::io;
@@ -153,7 +154,8 @@ async fn sample_rates(shared: &RespShared) {
     }
 }
 
-/// Returns when a client has had its time to authenticate. A node that is starting does not know yet whether it must.
+/// Returns when a client has had its time to authenticate. A node that is starting does not know yet whether
+/// it must.
 async fn auth_deadline(shared: &RespShared) {
     loop {
         sleep(RESP_AUTH_TIMEOUT).await;
@@ -187,7 +189,8 @@ fn reject(stream: &Stream, acceptor: &ClientAcceptor, shared: &RespShared) {
     }
 }
 
-/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that calls `serve`.
+/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that
+/// calls `serve`.
 fn handshake_and_serve(
     stream: Stream,
     ticket: Ticket,
@@ -232,8 +235,8 @@ impl Drop for OpenConnectionGuard {
     }
 }
 
-/// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients. As in Redis, the probes
-/// take as long again as the idle time before them.
+/// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients. As in
+/// Redis, the probes take as long again as the idle time before them.
 fn configure_socket(stream: &TcpStream, keepalive_s: u64) {
     let set = stream.set_nodelay(true).and_then(|()| {
         if keepalive_s > 0 {

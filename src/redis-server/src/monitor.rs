@@ -1,8 +1,8 @@
 //! `MONITOR`: streams the commands that this node receives.
 //!
-//! Commands are reported after each run, so the fast paths need no code for it, and a run costs one atomic load while
-//! there is no monitor. Lines have a limited length and go through the monitor's mailbox, so a monitor that reads too
-//! slowly is disconnected and never delays a command.
+//! Commands are reported after each run, so the fast paths need no code for it, and a run costs one atomic
+//! load while there is no monitor. Lines have a limited length and go through the monitor's mailbox, so a
+//! monitor that reads too slowly is disconnected and never delays a command.
 
 use std::net::SocketAddr;
 
@@ -20,7 +20,8 @@ use crate::databases::parse_select;
 use crate::limits::MONITOR_LINE_BYTES_MAX;
 use crate::pubsub::{Monitors, PushMessage};
 
-/// Reports the commands of one run. Of an unauthenticated client, only the attempts to authenticate are reported.
+/// Reports the commands of one run. Of an unauthenticated client, only the attempts to authenticate are
+/// reported.
 pub(crate) fn report(
     monitors: &Monitors,
     frames: &[Frame],
@@ -68,7 +69,8 @@ fn may_see_arguments(caller: &Caller, spec: &Spec, namespace: NamespaceId) -> bo
     }
 }
 
-/// Encodes a command as a simple string in the format of Redis. All but the first `visible` arguments are redacted.
+/// Encodes a command as a simple string in the format of Redis. All but the first `visible` arguments are
+/// redacted.
 fn format_line(
     wall_ms: u64,
     namespace: NamespaceId,

@@ -40,8 +40,8 @@ pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 /// The Sentinel event that announces a new master.
 pub(crate) const SWITCH_MASTER: &str = "+switch-master";
 
-/// The Sentinel channels to which client libraries subscribe. Only [`SWITCH_MASTER`] gets messages, but a `SUBSCRIBE`
-/// fails as a whole if one of its channels is denied.
+/// The Sentinel channels to which client libraries subscribe. Only [`SWITCH_MASTER`] gets messages, but a
+/// `SUBSCRIBE` fails as a whole if one of its channels is denied.
 const SENTINEL_CHANNELS: &[&str] = &[
     SWITCH_MASTER,
     "+odown",
@@ -56,7 +56,8 @@ const SENTINEL_CHANNELS: &[&str] = &[
     "+slave-reconf-done",
 ];
 
-/// Returns whether a channel is reserved for Sentinel events. Any user may subscribe, and no client may publish.
+/// Returns whether a channel is reserved for Sentinel events. Any user may subscribe, and no client may
+/// publish.
 pub(crate) fn is_sentinel_channel(channel: &[u8]) -> bool {
     SENTINEL_CHANNELS.iter().any(|name| name.as_bytes() == channel)
 }
@@ -196,7 +197,8 @@ impl Mailbox {
             PushMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
             _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
         };
-        // Locked until the message is queued. Otherwise the connection could find the queue empty and clear the time.
+        // Locked until the message is queued. Otherwise the connection could find the queue empty and clear
+        // the time.
         let mut stalled_since = self.stalled_since.lock();
         stalled_since.get_or_insert_with(Instant::now);
         if self.messages.try_send((message, charge)).is_err() {
@@ -290,8 +292,8 @@ impl Broker {
         disconnect(self.topics.lock().iter());
     }
 
-    /// Delivers the notifications of a batch that are new to this node. If it has missed earlier ones, it first disconnects
-    /// their possible subscribers.
+    /// Delivers the notifications of a batch that are new to this node. If it has missed earlier ones, it
+    /// first disconnects their possible subscribers.
     pub(crate) fn publish_key_events(&self, batch: &KeyEventBatch, leads_slots: bool) {
         let mut positions = self.key_event_positions.lock();
         let known = positions.get(&batch.group).copied();
@@ -395,8 +397,8 @@ impl Broker {
 
 type Subscribed<'a> = (&'a Topic, &'a Subscribers);
 
-/// Returns the topics that receive the messages of a channel. If the patterns would take too long to match, it skips those that
-/// need more than an equal share of the time, and disconnects their subscribers.
+/// Returns the topics that receive the messages of a channel. If the patterns would take too long to match,
+/// it skips those that need more than an equal share of the time, and disconnects their subscribers.
 fn matching<'a>(
     topics: &'a BTreeMap<Topic, Subscribers>,
     is_shard: bool,
@@ -586,8 +588,8 @@ impl Drop for Subscriptions {
     }
 }
 
-/// A large message that is sent in chunks, so that its subscribers share one copy instead of buffering one each.
-/// Nothing else may be appended to the reply buffer until the message is complete.
+/// A large message that is sent in chunks, so that its subscribers share one copy instead of buffering one
+/// each. Nothing else may be appended to the reply buffer until the message is complete.
 #[derive(Debug)]
 pub(crate) struct StreamedMessage {
     remaining: Bytes,

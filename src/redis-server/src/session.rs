@@ -164,9 +164,11 @@ pub(crate) struct Session {
     /// The groups that the connection may have written to, for `WAIT`.
     pub(crate) written_groups: GroupFilter,
     /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
-    /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other commands.
+    /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other
+    /// commands.
     pub(crate) run_commands_max: usize,
-    /// Whether reads stay out of the log, because a logged read had a large reply and so had every run of reads since.
+    /// Whether reads stay out of the log, because a logged read had a large reply and so had every run of
+    /// reads since.
     pub(crate) has_large_reads: bool,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
@@ -233,7 +235,8 @@ impl Session {
         Context { namespace, databases, value_bytes_max, wall_ms, seed, caller }
     }
 
-    /// Returns the seed of the next command. It only selects elements, so a linear congruential generator (Knuth's MMIX) suffices.
+    /// Returns the seed of the next command. It only selects elements, so a linear congruential generator
+    /// (Knuth's MMIX) suffices.
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.seed
@@ -269,12 +272,12 @@ impl Session {
         }
     }
 
-    /// Writes an error reply in a form that standalone clients recover from. An error inside the reply to `EXEC`
-    /// must not be translated: the transaction has committed, and a client would repeat it.
+    /// Writes an error reply in a form that standalone clients recover from. An error inside the reply to
+    /// `EXEC` must not be translated: the transaction has committed, and a client would repeat it.
     fn write_error(&mut self, error: &str, reply: &Value, out: &mut BytesMut) {
         if errors::is_unconfirmed(error) {
-            // Clients know only one way to learn that an outcome is unknown: the connection closes. They match
-            // replies to commands by position, so the rest of the run gets no replies either.
+            // Clients know only one way to learn that an outcome is unknown: the connection closes. They
+            // match replies to commands by position, so the rest of the run gets no replies either.
             tracing::debug!(addr = %self.client.addr, error, "closing a Redis connection: unknown outcome");
             self.reply_mode = ReplyMode::Off;
             self.closing = true;
@@ -309,7 +312,8 @@ impl Session {
         }
     }
 
-    /// Charges a reply buffer of this size. Returns `false` if the client is evicted: its replies will not be sent.
+    /// Charges a reply buffer of this size. Returns `false` if the client is evicted: its replies will not be
+    /// sent.
     pub(crate) fn reserve_output(&mut self, bytes: usize) -> bool {
         self.output_charge.grow_to(bytes);
         !self.client.account.is_evicted()
@@ -379,8 +383,8 @@ impl Session {
         self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
     }
 
-    /// Gives the connection a user, or new rules for its user. If the rules differ, the connection closes if it tracks
-    /// keys, is a monitor, or has a subscription that is no longer allowed.
+    /// Gives the connection a user, or new rules for its user. If the rules differ, the connection closes if
+    /// it tracks keys, is a monitor, or has a subscription that is no longer allowed.
     pub(crate) fn sign_in(&mut self, caller: Caller) {
         if self.caller.as_ref().is_none_or(|before| before.selectors() != caller.selectors()) {
             let is_allowed = |topics: &Subscriptions| {
@@ -416,7 +420,8 @@ impl Session {
     }
 }
 
-/// A set of groups in one word, so that adding one costs a write next to nothing. It may contain more than were added.
+/// A set of groups in one word, so that adding one costs a write next to nothing. It may contain more than
+/// were added.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupFilter(u64);
 

@@ -5,7 +5,8 @@
 //! every watched key is unchanged. No other write can come in between, whichever node leads. Commands are
 //! planned as usual, and a read becomes a `Get` at its position in the transaction.
 //!
-//! A pipelined transaction of data commands shares a log entry with the commands around it: see [`plan_batched`].
+//! A pipelined transaction of data commands shares a log entry with the commands around it: see
+//! [`plan_batched`].
 
 use std::collections::BTreeSet;
 
@@ -59,8 +60,8 @@ enum QueuedReply {
     Server(ServerCommand, Vec<Bytes>),
 }
 
-/// The part of a batched `EXEC` that builds its reply: for each queued command, its row in the command table and
-/// how its reply is derived.
+/// The part of a batched `EXEC` that builds its reply: for each queued command, its row in the command table
+/// and how its reply is derived.
 pub(crate) struct BatchedExec(Vec<(Option<usize>, QueuedReply)>);
 
 pub(crate) fn multi(call: &mut Call<'_>) -> Value {
@@ -157,8 +158,8 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     }
 }
 
-/// Checks the queued commands against rules that have changed since. Redis would execute those that are still allowed,
-/// but half of a transaction is of no use.
+/// Checks the queued commands against rules that have changed since. Redis would execute those that are still
+/// allowed, but half of a transaction is of no use.
 fn check_again(call: &Call<'_>, queued: &[(Context, &Frame)]) -> Result<(), Value> {
     let caller = call.session.caller.clone().ok_or(Denied::Missing);
     let user = caller.as_ref().map_err(acl::denied_reply)?;
@@ -183,8 +184,9 @@ fn as_abort(error: Value) -> Value {
     }
 }
 
-/// Ends the open transaction, which watches no keys, and returns it as one store command. Returns `None` and changes
-/// nothing if it needs [`exec`]: because it is large or empty, fails as a whole, or has other than simple data commands.
+/// Ends the open transaction, which watches no keys, and returns it as one store command. Returns `None` and
+/// changes nothing if it needs [`exec`]: because it is large or empty, fails as a whole, or has other than
+/// simple data commands.
 pub(crate) async fn plan_batched(
     node: &ClusterNode,
     context: Context,
@@ -383,8 +385,9 @@ async fn publish(node: &ClusterNode, publication: Option<Publication>, pending: 
     }
 }
 
-/// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or a single
-/// reply for the whole transaction. `None` means that it is too costly for the log, and nothing has happened.
+/// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or a
+/// single reply for the whole transaction. `None` means that it is too costly for the log, and nothing has
+/// happened.
 async fn apply(
     call: &mut Call<'_>,
     txn: Txn,
@@ -446,7 +449,8 @@ async fn build_replies(
             )),
             QueuedReply::Server(server, arguments) => {
                 let Call { shared, node, .. } = *call;
-                // An earlier `SELECT` of the transaction applies, as it did when the permissions were checked.
+                // An earlier `SELECT` of the transaction applies, as it did when the permissions were
+                // checked.
                 let context = Context { namespace: call.session.namespace, ..call.context };
                 let mut inner = Call { shared, node, context, session: call.session, arguments: &arguments };
                 let value = Box::pin(server::run(server, &mut inner)).await.unwrap_or(Value::OK);

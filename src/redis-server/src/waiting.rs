@@ -9,7 +9,8 @@ use quorate_node::{FillLease, FillOptions, LockAcquisition, LockResult, ReadOk};
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;
 
-/// Executes a plan on its own. `found` is the result of the first read of a [`FillPlan`], if a batch has included it.
+/// Executes a plan on its own. `found` is the result of the first read of a [`FillPlan`], if a batch has
+/// included it.
 pub(crate) async fn run(node: &ClusterNode, plan: WaitPlan, found: Option<ReadOk>) -> Result<Value> {
     match plan {
         WaitPlan::Lock(AcquireLock { key, owner, ttl_ms }, wait) => {

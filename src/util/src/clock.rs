@@ -9,16 +9,17 @@ use rustix::time::{ClockId, clock_gettime};
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their distance would alternate between two
-/// values, and a key that expires at a Unix time 10,000 ms from now could have a TTL of 10,001 ms.
+/// Makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their distance would alternate
+/// between two values, and a key that expires at a Unix time 10,000 ms from now could have a TTL of 10,001
+/// ms.
 static PHASE_NS: LazyLock<u64> = LazyLock::new(|| {
     let boot_ns = ns(ClockId::Boottime);
     let wall_ns = ns(ClockId::Realtime);
     (wall_ns % NS_PER_MS + NS_PER_MS - boot_ns % NS_PER_MS) % NS_PER_MS
 });
 
-/// Returns the milliseconds since the machine started, including suspended time, plus a constant of less than 1 ms.
-/// This clock never steps.
+/// Returns the milliseconds since the machine started, including suspended time, plus a constant of less than
+/// 1 ms. This clock never steps.
 pub fn boot_ms() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(world) = world() {
@@ -36,7 +37,8 @@ pub fn boot_ns() -> u64 {
     ns(ClockId::Boottime)
 }
 
-/// Returns the time since a reading of [`boot_ns`]. This takes a third of the instructions of `Instant::elapsed`.
+/// Returns the time since a reading of [`boot_ns`]. This takes a third of the instructions of
+/// `Instant::elapsed`.
 #[inline]
 pub fn since(started_ns: u64) -> Duration {
     Duration::from_nanos(boot_ns().saturating_sub(started_ns))
@@ -88,7 +90,8 @@ mod tests {
                 *distances.entry(wall_ms - before_ms).or_default() += 1;
             }
         }
-        // The phase is only as exact as the time between two readings, which can show once in each millisecond.
+        // The phase is only as exact as the time between two readings, which can show once in each
+        // millisecond.
         let others = distances.values().sum::<u32>() - distances.values().max().unwrap_or(&0);
         assert!(others <= 400, "{distances:?}");
     }

@@ -3,8 +3,8 @@
 /// The text that replaces credentials.
 pub const MASK: &str = "***";
 
-/// Masks the user information and the query of a URL or address, which may be malformed. A password may contain any character, so
-/// everything up to the last `@` is masked.
+/// Masks the user information and the query of a URL or address, which may be malformed. A password may
+/// contain any character, so everything up to the last `@` is masked.
 pub fn redact_url(url: &str) -> String {
     let is_scheme = |text: &str| !text.contains([':', '@']);
     let start = url.find("://").filter(|end| is_scheme(&url[..*end])).map(|end| end + "://".len());

@@ -28,7 +28,8 @@ pub(super) fn get(key: &[u8], serializable: bool) -> Bytes {
     })
 }
 
-/// `RangeRequest { key = 1, range_end = 2, limit = 3, serializable = 7 }`: up to `keys` keys from this one on.
+/// `RangeRequest { key = 1, range_end = 2, limit = 3, serializable = 7 }`: up to `keys` keys from this one
+/// on.
 pub(super) fn scan(from: &[u8], keys: u32, serializable: bool) -> Bytes {
     framed(|out| {
         bytes(1, from, out);

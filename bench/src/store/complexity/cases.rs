@@ -1,7 +1,7 @@
 //! The data and the commands of the complexity audit.
 //!
-//! A case is one or more commands, separated by `; `. Only the last is measured. For a size of N, these placeholders
-//! are replaced:
+//! A case is one or more commands, separated by `; `. Only the last is measured. For a size of N, these
+//! placeholders are replaced:
 //!
 //! | Placeholder | Replacement |
 //! |---|---|
@@ -42,8 +42,8 @@ pub(super) const SETUP: [(&str, Option<u32>); 19] = [
     ("XREADGROUP GROUP g c{i} COUNT 10 STREAMS consumers >", Some(100)),
 ];
 
-/// The cases by their complexity. That of a command which stops early, such as `LREM`, counts the elements that Redis
-/// visits.
+/// The cases by their complexity. That of a command which stops early, such as `LREM`, counts the elements
+/// that Redis visits.
 pub(super) const CASES: [(Complexity, &[&str]); 4] = [
     (Complexity::Constant, CONSTANT),
     (Complexity::Log, LOG),

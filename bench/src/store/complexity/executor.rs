@@ -153,7 +153,8 @@ impl Executor {
 
 #[cfg(test)]
 impl Executor {
-    /// Returns the commands that stand for a Redis command in `MULTI`. There are none if it always runs outside the log.
+    /// Returns the commands that stand for a Redis command in `MULTI`. There are none if it always runs
+    /// outside the log.
     pub(super) fn logged_commands(&self, arguments: &[Bytes]) -> Vec<Command> {
         let get = |(key, part)| Command::Get(quorate_state::command::Get { key, part });
         match find(&arguments[0]).unwrap().plan(&self.context, &arguments[1..]).unwrap() {

@@ -1,5 +1,5 @@
-//! The `store complexity` benchmark: runs every data command on small and on large data, and flags those whose CPU
-//! time grows faster than Redis documents.
+//! The `store complexity` benchmark: runs every data command on small and on large data, and flags those
+//! whose CPU time grows faster than Redis documents.
 
 mod cases;
 mod executor;
@@ -16,7 +16,8 @@ use self::executor::Executor;
 use super::map::cpu_time;
 use super::result_table::{self, Table};
 
-/// The most runs of a case. The fastest counts, which leaves out the copy that the first write to shared data makes.
+/// The most runs of a case. The fastest counts, which leaves out the copy that the first write to shared data
+/// makes.
 const RUNS_MAX: usize = 12;
 /// A case whose cost depends on the size is not repeated after this much CPU time.
 const REPEAT_WITHIN: Duration = Duration::from_millis(100);
@@ -161,8 +162,9 @@ mod tests {
         assert_eq!(covered, all);
     }
 
-    /// The audit shows that no command is slower than its documented complexity. This shows that the linear ones pay for
-    /// their time in some budget, and that a log entry cannot repeat a command beyond that budget.
+    /// The audit shows that no command is slower than its documented complexity. This shows that the linear
+    /// ones pay for their time in some budget, and that a log entry cannot repeat a command beyond that
+    /// budget.
     #[test]
     fn no_command_can_be_repeated_in_the_log_without_limit() {
         const SIZE: u32 = 4_000;

@@ -96,8 +96,8 @@ fn never_late<'a>(
     }
 }
 
-/// Like [`never_late`] for reads without a version, such as those of hash fields. The value identifies the write, whose
-/// deadline applies unless another operation may have changed it in between.
+/// Like [`never_late`] for reads without a version, such as those of hash fields. The value identifies the
+/// write, whose deadline applies unless another operation may have changed it in between.
 fn never_late_without_versions<'a>(
     operations: &[&'a Operation],
     late_ms: u64,

@@ -56,7 +56,8 @@ fn acknowledged(history: &[Transaction]) -> Vec<bool> {
     history.iter().map(|transaction| transaction.outcome == Outcome::Ok).collect()
 }
 
-/// Adds real-time and program-order edges to the graph and returns its cycles. `keys` maps list numbers to keys.
+/// Adds real-time and program-order edges to the graph and returns its cycles. `keys` maps list numbers to
+/// keys.
 fn cycles_of(
     history: &[Transaction],
     committed: &[bool],

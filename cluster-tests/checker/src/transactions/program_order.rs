@@ -1,7 +1,7 @@
 //! Program-order edges: the commands of a pipeline take effect in the order in which they were sent.
 //!
-//! Each command is a transaction of its own, since it may fail individually and other clients' commands may run
-//! in between.
+//! Each command is a transaction of its own, since it may fail individually and other clients' commands may
+//! run in between.
 
 use super::graph::{Dependencies, Relation};
 use super::transaction::Transaction;

@@ -29,7 +29,8 @@ pub enum NetworkMode {
     },
 }
 
-/// A starting node fills two segments with zeros. At the default size, that delays syncs for seconds on a slow disk.
+/// A starting node fills two segments with zeros. At the default size, that delays syncs for seconds on a
+/// slow disk.
 const LOG_SEGMENT: u64 = 4 << 20;
 
 /// Options for starting a test cluster.
@@ -37,9 +38,11 @@ const LOG_SEGMENT: u64 = 4 << 20;
 pub struct Options {
     /// Data groups; `None`: one for each initial node; `Some(0)`: automatic, which is the server's default.
     pub groups: Option<u32>,
-    /// Whether rebalancing and the size of log segments keep the server's defaults, rather than those of tests.
+    /// Whether rebalancing and the size of log segments keep the server's defaults, rather than those of
+    /// tests.
     pub server_defaults: bool,
-    /// Worker threads of each node; `None`: `QUORATE_THREADS` if it is set, and otherwise the server's default.
+    /// Worker threads of each node; `None`: `QUORATE_THREADS` if it is set, and otherwise the server's
+    /// default.
     pub threads: Option<u64>,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: Option<u64>,
@@ -51,7 +54,8 @@ pub struct Options {
     pub memory_max: Option<u64>,
     /// The cgroup memory limit at which the kernel kills a node, in bytes; see [`super::memory_limit`].
     pub memory_limit: Option<u64>,
-    /// Milliseconds after which others replace a node that is down. `None`: replicas and leaders stay where the test puts them.
+    /// Milliseconds after which others replace a node that is down. `None`: replicas and leaders stay where
+    /// the test puts them.
     pub replace_after: Option<u64>,
     /// Milliseconds between consistency checks.
     pub verify_interval: Option<u64>,
@@ -63,7 +67,8 @@ pub struct Options {
     pub network: NetworkMode,
     /// Whether nodes address each other by host name, resolved through a private hosts file. Needs root.
     pub names: bool,
-    /// Whether each node sees a boot id of its own, which changes when it loses power. Needs mount namespaces.
+    /// Whether each node sees a boot id of its own, which changes when it loses power. Needs mount
+    /// namespaces.
     pub boot_ids: bool,
     /// Whether the nodes' wall clocks can be stepped ([`super::clocks::fake_time`]).
     pub fake_wall: bool,

@@ -2,8 +2,8 @@
 //!
 //! One cluster runs through all rounds. Several rounds share one history, which must be linearizable, with no
 //! lost acknowledged writes and with increasing versions. A monitor checks that no node's vote goes backwards
-//! ([`vote_monitor`]). After each history the replicas must converge, and at the end every key must still have the
-//! value last read.
+//! ([`vote_monitor`]). After each history the replicas must converge, and at the end every key must still
+//! have the value last read.
 
 pub mod audit;
 mod cluster_power_loss;

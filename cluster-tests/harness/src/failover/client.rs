@@ -1,5 +1,5 @@
-//! The clients of a failover run. Each repeats one kind of operation, in one group after another, and knows the
-//! reply that it must get.
+//! The clients of a failover run. Each repeats one kind of operation, in one group after another, and knows
+//! the reply that it must get.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -66,8 +66,8 @@ pub(super) struct Node {
     pub(super) id: u64,
     resp: SocketAddr,
     http: SocketAddr,
-    /// Each operation holds a read lock, and a fault holds the write lock. The value counts the node's faults, so
-    /// that clients know when to reconnect.
+    /// Each operation holds a read lock, and a fault holds the write lock. The value counts the node's
+    /// faults, so that clients know when to reconnect.
     pub(super) gate: RwLock<u64>,
 }
 
@@ -164,7 +164,8 @@ impl Client {
                 (0..shared.nodes.len()).map(|offset| (self.home + offset) % shared.nodes.len());
             let open = candidates.find_map(|index| Some((index, shared.nodes[index].gate.try_read().ok()?)));
             let Some((index, gate)) = open else { continue };
-            // Check this after the pause: a run that stops during a fault opens the gate of a node that is down.
+            // Check this after the pause: a run that stops during a fault opens the gate of a node that is
+            // down.
             if shared.stop.load(Ordering::Relaxed) {
                 break;
             }

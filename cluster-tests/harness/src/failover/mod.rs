@@ -151,7 +151,8 @@ async fn await_progress(shared: &Shared) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Compares the counters with the acknowledged increments, and the delivered and queued jobs with the pushed ones.
+/// Compares the counters with the acknowledged increments, and the delivered and queued jobs with the pushed
+/// ones.
 async fn check_final_state(cluster: &Cluster, shared: &Shared, report: &mut Report) -> anyhow::Result<()> {
     let (_, node) = *cluster.endpoints_for(Protocol::Resp).first().context("no node runs")?;
     let mut connection = Connection::connect(node).await?;

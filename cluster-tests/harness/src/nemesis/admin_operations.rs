@@ -1,5 +1,5 @@
-//! Requests membership changes, leadership transfers, slot migrations, snapshots and backups while other faults are
-//! active. They may fail; only the history has to stay valid.
+//! Requests membership changes, leadership transfers, slot migrations, snapshots and backups while other
+//! faults are active. They may fail; only the history has to stay valid.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -38,7 +38,8 @@ pub(super) struct Job {
     pub(super) nodes: Vec<u64>,
     /// The nodes to try, in order. The first that responds gets the request.
     pub(super) endpoints: Vec<(u64, SocketAddr)>,
-    /// Whether the group must still tolerate the loss of a node. It then alternates between three and four voters.
+    /// Whether the group must still tolerate the loss of a node. It then alternates between three and four
+    /// voters.
     pub(super) keeps_redundancy: bool,
     /// Random bits that select the change.
     pub(super) random_bits: u64,

@@ -31,8 +31,8 @@ pub(super) struct FailoverLog {
 }
 
 impl FailoverLog {
-    /// Creates an empty log. `epoch` is the zero of the history's clock. Without `limits_latency`, any request
-    /// may time out, as it may on an overloaded machine.
+    /// Creates an empty log. `epoch` is the zero of the history's clock. Without `limits_latency`, any
+    /// request may time out, as it may on an overloaded machine.
     pub(super) fn new(epoch: Instant, limits_latency: bool) -> Self {
         let mut log =
             Self { epoch, impairments: Vec::new(), leader_changes: Vec::new(), nodes: BTreeSet::new() };
@@ -61,7 +61,8 @@ impl FailoverLog {
             Kind::SlowDisk => (Some(fault), vec![Effect::Delay]),
             // A restarted group advances its time by the wall clock, which can expire the stored results.
             Kind::FullDisk | Kind::Wall => (Some(fault), vec![Effect::Exemption]),
-            // A group may be left with fewer than three voters, and an interrupted migration blocks its slots.
+            // A group may be left with fewer than three voters, and an interrupted migration blocks its
+            // slots.
             Kind::Voter | Kind::Replace | Kind::Slots => (None, failures.chain([Effect::Delay]).collect()),
             // A transfer to a node that is down blocks writes briefly.
             Kind::Leader => {

@@ -210,8 +210,8 @@ impl Plan {
             if at + VERIFY_FAULT > duration {
                 break;
             }
-            // Most faults affect one node, so that the others keep writing and it returns with stale data. Only the
-            // third cycle may affect a majority or all nodes.
+            // Most faults affect one node, so that the others keep writing and it returns with stale data.
+            // Only the third cycle may affect a majority or all nodes.
             let victims_max = if faults.len() / kinds.len() == 2 { usize::MAX } else { 1 };
             faults.push(PlannedFault {
                 at,

@@ -21,7 +21,8 @@ const READERS: u64 = 2;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The pause between two reads of one reader.
 const PAUSE: Duration = Duration::from_millis(8);
-/// How long to wait for the response to a batch. It is shorter than a fault, so a paused node resumes with a recent request.
+/// How long to wait for the response to a batch. It is shorter than a fault, so a paused node resumes with a
+/// recent request.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least time between the starts of two batches, which limits the size of the history.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -115,8 +116,8 @@ impl Reader {
         self.record(key, input, call_ns, result)
     }
 
-    /// Reads every key in one request, so that even a brief lag shows on a slow machine. The reads are recorded as
-    /// linearizable even with `local_reads`, so that the checker rejects the stale ones.
+    /// Reads every key in one request, so that even a brief lag shows on a slow machine. The reads are
+    /// recorded as linearizable even with `local_reads`, so that the checker rejects the stale ones.
     async fn read_all(&mut self, local_reads: bool) -> Vec<Operation> {
         let level = if local_reads { Consistency::Local } else { Consistency::Linearizable };
         let reads: Vec<_> = (0..self.keys).map(|key| (workload::name(key), Input::Get(level))).collect();

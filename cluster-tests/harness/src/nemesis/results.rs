@@ -23,7 +23,8 @@ pub enum Finding {
     Undecided,
     /// The cluster did not recover in time, a node exited unexpectedly, or the round could not run.
     Failed,
-    /// A client got a wrong result or an avoidable unknown outcome, replicas diverged, or a vote was forgotten.
+    /// A client got a wrong result or an avoidable unknown outcome, replicas diverged, or a vote was
+    /// forgotten.
     Violation,
 }
 

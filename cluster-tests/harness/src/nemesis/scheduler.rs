@@ -123,7 +123,8 @@ impl<'a> Injector<'a> {
             let due = started + at.min(plan.duration);
             sleep_until(due).await;
             if plan.profile != Profile::Stress && edge == Edge::Begin {
-                // On a slow machine, the next fault would interrupt every voter change. Postpone the rest of the plan.
+                // On a slow machine, the next fault would interrupt every voter change. Postpone the rest of
+                // the plan.
                 while self.jobs.join_next().await.is_some() {}
                 started += due.elapsed();
             }

@@ -1,4 +1,5 @@
-//! The `verify` command: one nemesis round that needs no privileges, shows its progress and always keeps its report.
+//! The `verify` command: one nemesis round that needs no privileges, shows its progress and always keeps its
+//! report.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// Runs the round, and prints its progress, its verdict and the path of its report. Returns whether it passed.
+    /// Runs the round, and prints its progress, its verdict and the path of its report. Returns whether it
+    /// passed.
     ///
     /// # Errors
     /// If the round ended without a history, or the report could not be written.

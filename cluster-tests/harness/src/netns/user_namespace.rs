@@ -8,7 +8,8 @@ use anyhow::Context;
 use super::{Network, shell};
 use crate::binary;
 
-/// The arguments of `unshare` that run a command as root of new namespaces. `ip netns` needs a writable `/run`.
+/// The arguments of `unshare` that run a command as root of new namespaces. `ip netns` needs a writable
+/// `/run`.
 const UNSHARE: [&str; 8] = [
     "--map-root-user",
     "--net",

@@ -106,8 +106,8 @@ impl Load {
         Ok(bytes)
     }
 
-    /// Runs a phase from the end of one snapshot to the end of the next. Prints what each of the `servers` writes to disk for each
-    /// byte of a value.
+    /// Runs a phase from the end of one snapshot to the end of the next. Prints what each of the `servers`
+    /// writes to disk for each byte of a value.
     pub(super) async fn cycle(
         &self,
         servers: u64,
@@ -136,7 +136,8 @@ impl Shared {
     }
 }
 
-/// Runs until the load is over. It continues after an error, because the phases need its writes, and returns the first.
+/// Runs until the load is over. It continues after an error, because the phases need its writes, and returns
+/// the first.
 async fn client(number: u64, port: SocketAddr, shared: Arc<Shared>) -> anyhow::Result<()> {
     let mut connection = Connection::connect(port).await?;
     let mut random = StdRng::seed_from_u64(number);

@@ -1,7 +1,7 @@
 //! Replaces a node of a full cache under load, as the book describes, and measures what that costs.
 //!
-//! The run fails if a client sees an error, if the new node needs more than one transfer, or if memory or disk space exceed
-//! the limits of `docs/reference/limits.md`.
+//! The run fails if a client sees an error, if the new node needs more than one transfer, or if memory or
+//! disk space exceed the limits of `docs/reference/limits.md`.
 
 mod load;
 mod redis;

@@ -1,6 +1,8 @@
-//! The phases of a repair with Redis, for comparison: a primary and one replica, which sync each write to an append-only file.
+//! The phases of a repair with Redis, for comparison: a primary and one replica, which sync each write to an
+//! append-only file.
 //!
-//! Redis's clients do not survive the loss of the primary, so it is the replica that is replaced and restarted.
+//! Redis's clients do not survive the loss of the primary, so it is the replica that is replaced and
+//! restarted.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -54,7 +56,8 @@ pub(super) async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()>
 
 fn start(plan: &Plan, dir: &Path, port: SocketAddr, primary: Option<SocketAddr>) -> anyhow::Result<Process> {
     std::fs::create_dir_all(dir)?;
-    // With its default limit of 256 MB for a replica's buffer, Redis would start the transfer again and again.
+    // With its default limit of 256 MB for a replica's buffer, Redis would start the transfer again and
+    // again.
     let mut config = format!(
         "bind {}\nport {}\ndir {dir:?}\nmaxmemory {}\nmaxmemory-policy volatile-lru\nsave \"\"\nappendonly yes\n\
          appendfsync always\nclient-output-buffer-limit replica 0 0 0\n",

@@ -1,5 +1,5 @@
-//! Selects a stale read that a reader can confirm without trusting the checker: two writes and a read, each of
-//! which began after the previous one had returned.
+//! Selects a stale read that a reader can confirm without trusting the checker: two writes and a read, each
+//! of which began after the previous one had returned.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

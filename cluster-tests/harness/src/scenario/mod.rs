@@ -20,7 +20,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const WRITES: u64 = 100;
 /// Bytes of each value: a batch spans several sectors, so that it can be torn.
 const VALUE_BYTES: usize = 1024;
-/// Bytes of log after which a group takes a snapshot: never while a scenario runs, unless it is about snapshots.
+/// Bytes of log after which a group takes a snapshot: never while a scenario runs, unless it is about
+/// snapshots.
 const SNAPSHOT_LOG: u64 = 64 << 20;
 const SNAPSHOT_LOG_SMALL: u64 = 128 << 10;
 /// Bytes of a log segment.

@@ -99,7 +99,8 @@ impl Workload {
         self.spawn(shared)
     }
 
-    /// Starts clients whose history can be merged with that of `other`: they use its clock, and other ids and values.
+    /// Starts clients whose history can be merged with that of `other`: they use its clock, and other ids and
+    /// values.
     pub fn start_beside(self, other: &RunningWorkload, endpoints: Vec<(u64, SocketAddr)>) -> RunningWorkload {
         let first_client = other.shared.first_client + CLIENT_IDS;
         let shared = Shared::new(first_client + self.clients, self.protocol, endpoints);
@@ -145,8 +146,8 @@ impl RunningWorkload {
         Self::check(cluster, seed, self.finish(&nodes, keys).await?).await
     }
 
-    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so the times
-    /// that the operations on a key report cannot be compared.
+    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so
+    /// the times that the operations on a key report cannot be compared.
     pub async fn stop_and_check_after_migration(
         self,
         cluster: &Cluster,

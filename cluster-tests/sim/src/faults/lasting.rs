@@ -14,8 +14,8 @@ use crate::net::Link;
 const SLOW_NS: (u64, u64) = (190 * MS, 350 * MS);
 
 impl Nemesis {
-    /// Picks a majority of each of these voter sets, and heals its nodes and the links between them. All other faults
-    /// remain, and further links are cut or delayed. Returns that majority.
+    /// Picks a majority of each of these voter sets, and heals its nodes and the links between them. All
+    /// other faults remain, and further links are cut or delayed. Returns that majority.
     pub(crate) fn heal_only_a_majority(
         &mut self,
         cluster: &mut Cluster,
@@ -59,7 +59,8 @@ impl Nemesis {
             good.latency_ns = self.random.random_range(one_way_max_ns / 4..=one_way_max_ns);
             good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
         }
-        // In half of the runs, all links get the same fault. Independent faults rarely make a node slow or deaf.
+        // In half of the runs, all links get the same fault. Independent faults rarely make a node slow or
+        // deaf.
         let common = self.random.random_bool(0.5).then(|| self.lasting_fault(good));
         for (position, &one) in all.iter().enumerate() {
             for &other in &all[..position] {

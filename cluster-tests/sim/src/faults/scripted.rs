@@ -80,8 +80,9 @@ impl Nemesis {
         self.next_ns += duration_ns + late_ns;
     }
 
-    /// Isolates one voter, so that it soon campaigns. The second step, scheduled here, reconnects it to another voter
-    /// and crashes that one. Cutting only its link to the leader would not do, because the other voter would relay.
+    /// Isolates one voter, so that it soon campaigns. The second step, scheduled here, reconnects it to
+    /// another voter and crashes that one. Cutting only its link to the leader would not do, because the
+    /// other voter would relay.
     pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster, power_lost: bool) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
         let [candidate, voter, ..] = others[..] else { return };

@@ -1,5 +1,5 @@
-//! Election safety: "at most one leader can be elected in a given term" (Ongaro and Ousterhout, "In Search of an
-//! Understandable Consensus Algorithm", 2014, figure 3).
+//! Election safety: "at most one leader can be elected in a given term" (Ongaro and Ousterhout, "In Search of
+//! an Understandable Consensus Algorithm", 2014, figure 3).
 //!
 //! Quorate orders the votes of one term by node, so the unique thing is a leadership: a term and a node. No
 //! node leads under another node's vote, and a restarted process must not resume its earlier leadership,

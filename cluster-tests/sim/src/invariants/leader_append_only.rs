@@ -1,5 +1,5 @@
-//! Leader append-only: "a leader never overwrites or deletes entries in its log; it only appends new entries" (Ongaro
-//! and Ousterhout 2014, figure 3).
+//! Leader append-only: "a leader never overwrites or deletes entries in its log; it only appends new entries"
+//! (Ongaro and Ousterhout 2014, figure 3).
 
 use std::collections::BTreeMap;
 

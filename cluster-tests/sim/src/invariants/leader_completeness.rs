@@ -1,5 +1,5 @@
-//! Leader completeness: "if a log entry is committed in a given term, then that entry will be present in the logs of the
-//! leaders for all higher-numbered terms" (Ongaro and Ousterhout 2014, figure 3).
+//! Leader completeness: "if a log entry is committed in a given term, then that entry will be present in the
+//! logs of the leaders for all higher-numbered terms" (Ongaro and Ousterhout 2014, figure 3).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Every slot has at most one owning group (`docs/internals/invariants.md`, invariant 8). Otherwise the wrong group could
-//! serve a request routed by an outdated slot table.
+//! Every slot has at most one owning group (`docs/internals/invariants.md`, invariant 8). Otherwise the wrong
+//! group could serve a request routed by an outdated slot table.
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the result is as required. A stuck simulation catches no mutant, because a starved one looks the same.
+    /// Whether the result is as required. A stuck simulation catches no mutant, because a starved one looks
+    /// the same.
     pub fn passed(&self) -> bool {
         let is_caught = self.search.caught.as_ref().is_some_and(|(_, kind)| kind != "stuck");
         match self.seed_limit {

@@ -153,8 +153,9 @@ impl SimNetwork {
         self.lock().set_link(from, to, link);
     }
 
-    /// Delivers the bytes in flight from one machine to another within `within_ns`. A segment's arrival is fixed when it
-    /// is sent, so the backlog of a narrow link would otherwise outlast that fault by many seconds.
+    /// Delivers the bytes in flight from one machine to another within `within_ns`. A segment's arrival is
+    /// fixed when it is sent, so the backlog of a narrow link would otherwise outlast that fault by many
+    /// seconds.
     pub fn drain(&self, from: u64, to: u64, within_ns: u64) {
         let mut state = self.lock();
         let at_ns = state.now_ns + within_ns;
@@ -164,8 +165,8 @@ impl SimNetwork {
         }
     }
 
-    /// Gives links between the first machines a further latency, which outlasts faults: either `max_ns` to one link, so
-    /// that several writes fit into its delay, or up to a third of that to about half of them.
+    /// Gives links between the first machines a further latency, which outlasts faults: either `max_ns` to
+    /// one link, so that several writes fit into its delay, or up to a third of that to about half of them.
     pub fn add_distances(&self, machines: u64, max_ns: u64, random: &mut StdRng) {
         let distances_ns = &mut self.lock().links.distances_ns;
         if random.random_bool(0.5) {

@@ -47,7 +47,8 @@ impl Session {
         Some(Self { connection, shared, round, index, node: server.node.id() })
     }
 
-    /// Sends a pipeline, of which `first_percent` of the bytes arrive a moment before the rest. Returns the replies.
+    /// Sends a pipeline, of which `first_percent` of the bytes arrive a moment before the rest. Returns the
+    /// replies.
     async fn call(&mut self, commands: &[Command], first_percent: usize) -> Option<Vec<Value>> {
         let requests: Vec<_> = commands.iter().map(|command| command.requests(self.round)).collect();
         let positions: Vec<usize> = commands.iter().map(|command| self.record_call(command)).collect();
@@ -122,7 +123,8 @@ pub(super) async fn work(
                 (Command::Lease(key), _) => {
                     generator.leases.extend(fill_token(reply).map(|token| (*key, token)))
                 }
-                // The history leaves out failed calls, so the model would not know what the connection watches.
+                // The history leaves out failed calls, so the model would not know what the connection
+                // watches.
                 (Command::Watch(_) | Command::Exec(_), Value::Error(_)) => return None,
                 _ => {}
             }
@@ -168,7 +170,8 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
     Some(())
 }
 
-/// Writes large keys that cause evictions. Those without a TTL cannot be evicted, so that some writes are refused.
+/// Writes large keys that cause evictions. Those without a TTL cannot be evicted, so that some writes are
+/// refused.
 pub(super) async fn fill_cache(server: Server, mut random: StdRng) -> Option<()> {
     let mut connection = server.connect().await?;
     let value = "x".repeat(FILLER_BYTES);

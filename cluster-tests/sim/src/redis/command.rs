@@ -38,7 +38,8 @@ pub(super) enum Command {
     Del(Vec<KeyId>),
     /// Stores a value with the round's tag.
     SetTagged(KeyId, String),
-    /// Invalidates the round's tag. That is not atomic across groups, so a history has this once for each key.
+    /// Invalidates the round's tag. That is not atomic across groups, so a history has this once for each
+    /// key.
     Invalidate(KeyId),
     /// Caches the absence of a key.
     Absent(KeyId),
@@ -149,8 +150,8 @@ pub(super) fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// Returns the request for a script. It declares its keys, because a simulated script has no thread on which it could
-/// wait for another one.
+/// Returns the request for a script. It declares its keys, because a simulated script has no thread on which
+/// it could wait for another one.
 fn eval(calls: &[Command], is_read_only: bool, round: usize) -> Vec<String> {
     let mut keys = Vec::new();
     let mut lua = Vec::new();

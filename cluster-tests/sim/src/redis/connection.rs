@@ -1,5 +1,5 @@
-//! A RESP3 connection to the Redis server of a simulated node. Its client is a task of that node's process, so it
-//! pauses and crashes with the node.
+//! A RESP3 connection to the Redis server of a simulated node. Its client is a task of that node's process,
+//! so it pauses and crashes with the node.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! The applications that keep copies of keys, each as the book describes: with `CLIENT TRACKING`, in a near cache,
-//! and from the change feed. Each returns when its connection ends, and is then started again at any node.
+//! The applications that keep copies of keys, each as the book describes: with `CLIENT TRACKING`, in a near
+//! cache, and from the change feed. Each returns when its connection ends, and is then started again at any
+//! node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use rand::seq::SliceRandom;
 
 use super::command::{Command, KeyId, LISTS, LONG_TTL_MS, STRINGS};
 
-/// The commands that a round concentrates on. With all of them at once, few would meet on the same key in time.
+/// The commands that a round concentrates on. With all of them at once, few would meet on the same key in
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mix {
     /// Writes and reads of several strings at once.
@@ -20,9 +21,11 @@ pub(super) enum Mix {
     /// A few elements that move between lists.
     Queues,
     Everything,
-    /// One connection overwrites all strings without a pause, so each commit meets the clean-up of the previous one.
+    /// One connection overwrites all strings without a pause, so each commit meets the clean-up of the
+    /// previous one.
     Burst,
-    /// Connections move the elements that they have pushed from list to list, while others pop from all lists.
+    /// Connections move the elements that they have pushed from list to list, while others pop from all
+    /// lists.
     Relay,
 }
 
@@ -126,8 +129,8 @@ impl Generator {
         Command::Script { calls: self.several(1..4, Self::call), is_read_only: false }
     }
 
-    /// Returns a command for a script, or for a transaction that may run like one. In a simulation these can use only
-    /// declared keys, and the internal key of a cached absence cannot be declared.
+    /// Returns a command for a script, or for a transaction that may run like one. In a simulation these can
+    /// use only declared keys, and the internal key of a cached absence cannot be declared.
     fn call(&mut self) -> Command {
         match self.data_command() {
             Command::Absent(key) => Command::Del(vec![key]),

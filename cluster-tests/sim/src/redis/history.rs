@@ -1,7 +1,8 @@
-//! The history of one round, and the search for an order in which one Redis would have given the same replies.
+//! The history of one round, and the search for an order in which one Redis would have given the same
+//! replies.
 //!
-//! The search is that of Wing and Gong, with Lowe's memoisation, over all keys of the round at once. The order must
-//! respect real time, and the order in which each connection sent its commands.
+//! The search is that of Wing and Gong, with Lowe's memoisation, over all keys of the round at once. The
+//! order must respect real time, and the order in which each connection sent its commands.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,7 +13,8 @@ use super::command::{Command, STRINGS};
 use super::model::{Rules, Store, elements};
 use crate::outcome::Violation;
 
-/// The number of states after which the search gives up. That is a violation, so that no round goes unchecked.
+/// The number of states after which the search gives up. That is a violation, so that no round goes
+/// unchecked.
 const STATES_MAX: usize = 2_000_000;
 /// The codes of the errors that faults may cause.
 const FAULT_ERRORS: [&str; 6] = ["LOADING", "TRYAGAIN", "CLUSTERDOWN", "BUSY", "UNKNOWN", "OOM"];
@@ -126,7 +128,8 @@ struct Candidate<'a> {
 }
 
 impl State {
-    /// Returns the next call of each sequence. Calls without a reply may not have happened, so any of them can be next.
+    /// Returns the next call of each sequence. Calls without a reply may not have happened, so any of them
+    /// can be next.
     fn candidates<'a>(&self, sequences: &'a [Vec<Call>]) -> Vec<Candidate<'a>> {
         let mut candidates = Vec::new();
         for (sequence, calls) in sequences.iter().enumerate() {
@@ -140,8 +143,8 @@ impl State {
         candidates
     }
 
-    /// Returns the states that can follow, with the most likely one last. No call can precede one that returned before
-    /// it began, which `candidates` have been filtered for.
+    /// Returns the states that can follow, with the most likely one last. No call can precede one that
+    /// returned before it began, which `candidates` have been filtered for.
     fn successors(&self, candidates: &[Candidate], rules: Rules) -> Vec<Self> {
         let removals = self.store.after_a_removal(rules).into_iter();
         let mut states: Vec<Self> = removals.map(|store| Self { done: self.done.clone(), store }).collect();
@@ -162,8 +165,8 @@ impl State {
 
 /// The states that the search has reached.
 ///
-/// If two states differ only in that one has used up more calls without a reply, the other can do all that it can.
-/// Unless the search skips such states, it tries every subset of those calls.
+/// If two states differ only in that one has used up more calls without a reply, the other can do all that it
+/// can. Unless the search skips such states, it tries every subset of those calls.
 struct Visited {
     /// The number of calls with a reply in each sequence. They precede the others.
     replied: Vec<usize>,
@@ -192,7 +195,8 @@ impl Visited {
     }
 }
 
-/// Searches for an order of all calls with a reply and of any of the others. If there is none, describes the furthest point.
+/// Searches for an order of all calls with a reply and of any of the others. If there is none, describes the
+/// furthest point.
 fn search(sequences: &[Vec<Call>], rules: Rules) -> Result<(), String> {
     let start = State { done: vec![0; sequences.len()], store: Store::default() };
     let mut furthest = start.clone();
@@ -243,7 +247,8 @@ mod tests {
         Value::Simple("OK".to_owned())
     }
 
-    /// Returns which of the four results of reading two keys from time 5 to 6 are valid: neither, the first, the second, both.
+    /// Returns which of the four results of reading two keys from time 5 to 6 are valid: neither, the first,
+    /// the second, both.
     fn valid_reads(writes: &[Call], rules: Rules) -> [bool; 4] {
         [[false, false], [true, false], [false, true], [true, true]].map(|found| {
             let values = found.map(|is_found| if is_found { bulk("new") } else { Value::Null });

@@ -30,7 +30,8 @@ pub(super) async fn subscribe(server: Server, shared: Shared) -> Option<()> {
     }
 }
 
-/// Describes a message that was invented, repeated, reordered or missed. A crash may lose messages with its node.
+/// Describes a message that was invented, repeated, reordered or missed. A crash may lose messages with its
+/// node.
 pub(super) fn anomaly(state: &Records, has_crashed: bool) -> Option<String> {
     let mut published = Vec::new();
     let mut publishers = 0..;
@@ -38,7 +39,8 @@ pub(super) fn anomaly(state: &Records, has_crashed: bool) -> Option<String> {
         for calls in &history.connections {
             let connection = publishers.next()?;
             for call in calls {
-                // As documented, the messages of a transaction can be overtaken after their node was suspected.
+                // As documented, the messages of a transaction can be overtaken after their node was
+                // suspected.
                 let is_ordered = !history.rules.has_faults || call.command.nested().is_empty();
                 let publisher = if is_ordered { connection } else { publishers.next()? };
                 for (message, is_acknowledged) in messages(&call.command, call.reply.as_ref()) {

@@ -1,9 +1,9 @@
 //! The Redis workloads: clients send bytes to the real Redis server of each node.
 //!
-//! They work in *rounds*. In a round, a few connections send a few pipelines each, on six keys that no other round uses.
-//! That keeps the [search for a valid order](history) small, and gives every round a last write, after which a stale
-//! [copy](copies) stays stale. The first rounds have no faults, so no command may fail, and each is checked at its end.
-//! The later ones run beside the nemesis, and are checked after healing.
+//! They work in *rounds*. In a round, a few connections send a few pipelines each, on six keys that no other
+//! round uses. That keeps the [search for a valid order](history) small, and gives every round a last write,
+//! after which a stale [copy](copies) stays stale. The first rounds have no faults, so no command may fail,
+//! and each is checked at its end. The later ones run beside the nemesis, and are checked after healing.
 
 mod clients;
 mod command;
@@ -69,7 +69,8 @@ struct Records {
 type Shared = Arc<Mutex<Records>>;
 
 impl Records {
-    /// Returns a time later than all before. The simulation has one thread, so these times are in real-time order.
+    /// Returns a time later than all before. The simulation has one thread, so these times are in real-time
+    /// order.
     fn stamp(&mut self) -> u64 {
         self.last_stamp += 1;
         self.last_stamp
@@ -85,7 +86,8 @@ impl Records {
     }
 }
 
-/// The result of a client, which it shares for as long as it runs. There is none if it failed, or its node crashed.
+/// The result of a client, which it shares for as long as it runs. There is none if it failed, or its node
+/// crashed.
 #[derive(Default)]
 struct Task<T>(Arc<Mutex<Option<T>>>);
 
@@ -291,8 +293,8 @@ impl RedisWorkload {
         caught_up
     }
 
-    /// Waits until the copies equal the store and the subscriber has its messages. The store is read repeatedly, because
-    /// keys still expire, and a write without a reply may still take effect.
+    /// Waits until the copies equal the store and the subscriber has its messages. The store is read
+    /// repeatedly, because keys still expire, and a write without a reply may still take effect.
     fn await_copies(&mut self, run: &mut Run) -> Result<(), Violation> {
         let shared = self.shared.clone();
         let rounds = self.shared.lock().unchecked();

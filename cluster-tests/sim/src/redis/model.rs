@@ -1,5 +1,5 @@
-//! The sequential specification of the Redis workloads: one Redis server, with fill leases and tags as the book
-//! describes them. It shares no code with the product.
+//! The sequential specification of the Redis workloads: one Redis server, with fill leases and tags as the
+//! book describes them. It shares no code with the product.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -61,7 +61,8 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Returns the state after a command, or `None` if it cannot have this reply. Without a reply, any is accepted.
+    /// Returns the state after a command, or `None` if it cannot have this reply. Without a reply, any is
+    /// accepted.
     pub(super) fn step(
         &self,
         connection: usize,
@@ -113,9 +114,11 @@ impl Store {
         self
     }
 
-    /// Executes a command and returns its reply. What the server is free to choose is taken from the `actual` reply.
+    /// Executes a command and returns its reply. What the server is free to choose is taken from the `actual`
+    /// reply.
     fn apply(&mut self, command: &Command, actual: Option<&Value>, round: usize) -> Value {
-        // A command that is refused inside `EXEC` has no effect, and the others of its transaction have theirs.
+        // A command that is refused inside `EXEC` has no effect, and the others of its transaction have
+        // theirs.
         if let Some(refusal @ Value::Error(_)) = actual {
             return refusal.clone();
         }

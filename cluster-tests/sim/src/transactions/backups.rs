@@ -1,4 +1,5 @@
-//! Takes backups while transactions commit, and checks that each contains a transaction entirely or not at all.
+//! Takes backups while transactions commit, and checks that each contains a transaction entirely or not at
+//! all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +54,8 @@ impl Backups {
         });
     }
 
-    /// Checks that no backup has only some appends of a transaction, or lacks one that was acknowledged before it.
+    /// Checks that no backup has only some appends of a transaction, or lacks one that was acknowledged
+    /// before it.
     pub(super) fn check(&self, history: &[Transaction]) -> Result<(), Violation> {
         for (call_ns, lists) in self.complete.lock().iter() {
             for transaction in history {

@@ -216,8 +216,8 @@ impl TxnClient {
         keys
     }
 
-    /// A third of the pipelines only read. In the others, a fifth of the commands are transactions on two lists.
-    /// Commands choose their lists independently, so some pipelines read their own writes.
+    /// A third of the pipelines only read. In the others, a fifth of the commands are transactions on two
+    /// lists. Commands choose their lists independently, so some pipelines read their own writes.
     fn pipeline(&mut self, now_ns: u64) -> Vec<PipelineCommand> {
         let only_reads = self.random.random_ratio(1, 3);
         let mut commands = Vec::new();

@@ -1,4 +1,5 @@
-//! Checks that after healing, transactions that keep the same keys locked starve neither each other nor a read.
+//! Checks that after healing, transactions that keep the same keys locked starve neither each other nor a
+//! read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! Checks that after healing, no list stays locked by a transaction, large values can be read and written, and none
-//! stays staged.
+//! Checks that after healing, no list stays locked by a transaction, large values can be read and written,
+//! and none stays staged.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::outcome::Violation;
 use crate::run::Run;
 
 /// How long a list may stay locked while its group and the deciding group have leaders, in simulated ns. The
-/// product promises about a second, but an attempt that finds the list locked may take up to [`ATTEMPT_TIMEOUT`].
+/// product promises about a second, but an attempt that finds the list locked may take up to
+/// [`ATTEMPT_TIMEOUT`].
 const UNLOCK_TIMEOUT_NS: u64 = 10 * SECOND;
 /// How long an abandoned value may stay staged, in simulated ns.
 const STAGED_TIMEOUT_NS: u64 = STAGED_VALUE_TTL_MS * MS + 30 * SECOND;
@@ -70,8 +71,8 @@ pub(crate) fn check_transfers(run: &mut Run) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Repeats a call for each list until it succeeds, rotating through the nodes. `call` gets the list and an unused
-/// element.
+/// Repeats a call for each list until it succeeds, rotating through the nodes. `call` gets the list and an
+/// unused element.
 fn call_each(
     run: &mut Run,
     lists: Vec<String>,

@@ -1,8 +1,8 @@
-//! Operations on lists whose elements span several chunks, so that writes, snapshots, slot migrations and cross-group
-//! copies transfer them in chunks.
+//! Operations on lists whose elements span several chunks, so that writes, snapshots, slot migrations and
+//! cross-group copies transfer them in chunks.
 //!
-//! An element's text follows from its number and length. Any other text is read as an element that no client appended,
-//! so the history checker detects a partial value as well as a stale one.
+//! An element's text follows from its number and length. Any other text is read as an element that no client
+//! appended, so the history checker detects a partial value as well as a stale one.
 
 use bytes::Bytes;
 use quorate_base::limits::VALUE_BYTES_CEILING;

@@ -1,7 +1,7 @@
 //! Time slices for computations of any length, so that they share the CPUs and can be cancelled.
 //!
-//! A job has a thread, but runs only while it has one of the permits of [`compute`]. The collections count its steps. After
-//! each slice it queues for a permit again, which gives round-robin scheduling.
+//! A job has a thread, but runs only while it has one of the permits of [`compute`]. The collections count
+//! its steps. After each slice it queues for a permit again, which gives round-robin scheduling.
 
 use std::cell::{Cell, RefCell};
 use std::panic::resume_unwind;
@@ -42,8 +42,8 @@ impl Drop for JobGuard {
     }
 }
 
-/// Like [`compute`], for work on collections that may take long. If this future is dropped, the work unwinds at the end
-/// of its slice, so it must change nothing that it does not own.
+/// Like [`compute`], for work on collections that may take long. If this future is dropped, the work unwinds
+/// at the end of its slice, so it must change nothing that it does not own.
 ///
 /// # Panics
 /// If the work panics.

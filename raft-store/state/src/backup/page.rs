@@ -1,7 +1,8 @@
 //! Backup pages: compressed sequences of key records.
 //!
-//! A large value is a record with the key and an empty value, followed by one record for each [chunk](crate::chunk).
-//! The chunks continue on the next pages, so that the size of a page does not depend on the size of a value.
+//! A large value is a record with the key and an empty value, followed by one record for each
+//! [chunk](crate::chunk). The chunks continue on the next pages, so that the size of a page does not depend
+//! on the size of a value.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,7 +50,8 @@ pub struct BackupPage {
     pub next: Option<Position>,
 }
 
-/// Writes the pages of one map. It keeps its position in a large value, so each page must be requested once, in order.
+/// Writes the pages of one map. It keeps its position in a large value, so each page must be requested once,
+/// in order.
 #[derive(Debug)]
 pub struct PageWriter {
     chunk_bytes: usize,
@@ -200,8 +202,8 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings, whose
-    /// length is that of the chunks.
+    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings,
+    /// whose length is that of the chunks.
     pub fn discard_large_values(&mut self) {
         self.discards = true;
     }

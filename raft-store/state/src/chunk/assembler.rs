@@ -41,8 +41,8 @@ impl ValueAssembler {
         Self::default()
     }
 
-    /// Creates an assembler that applies the chunks of [`ValueWriter::changes`](super::ValueWriter::changes) to `base`.
-    /// It checks only their framing, so they must come from a node of the cluster.
+    /// Creates an assembler that applies the chunks of [`ValueWriter::changes`](super::ValueWriter::changes)
+    /// to `base`. It checks only their framing, so they must come from a node of the cluster.
     pub fn changing(base: Value) -> Self {
         Self { value: Some(base), ..Self::trusting() }
     }
@@ -52,8 +52,8 @@ impl ValueAssembler {
         Self { is_trusted: true, ..Self::default() }
     }
 
-    /// Makes an assembler for a whole value drop the items of a collection as soon as it can. It validates the same,
-    /// but the value that it returns is useless.
+    /// Makes an assembler for a whole value drop the items of a collection as soon as it can. It validates
+    /// the same, but the value that it returns is useless.
     pub fn discarding(self) -> Self {
         Self { discarded: Some(Discarded::default()), ..self }
     }

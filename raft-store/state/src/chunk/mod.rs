@@ -1,8 +1,9 @@
 //! The chunk format: transfers a value of any size in pieces of limited size (`docs/design/large-values.md`).
 //!
-//! A [`ValueWriter`] turns a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds the value
-//! from them. The work for one chunk is proportional to its size, except that a string or an element that spans
-//! chunks is copied at once. A sequence of chunks may also carry only the changes between two clones of a collection.
+//! A [`ValueWriter`] turns a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds the
+//! value from them. The work for one chunk is proportional to its size, except that a string or an element
+//! that spans chunks is copied at once. A sequence of chunks may also carry only the changes between two
+//! clones of a collection.
 //!
 //! ```text
 //! chunk     kind u8, bytes       a segment or a piece of one; the kind says whether the segment or the value ends
@@ -12,9 +13,9 @@
 //! splice    list u8, following varint, removed varint, count u32, (length varint, item) …
 //! ```
 //!
-//! A splice replaces `removed` items, after which the list has `following` more. The chunks of a whole value only
-//! append, and depend only on the value and the chunk size. Chunks have no sequence numbers or checksums: whatever
-//! carries them adds those.
+//! A splice replaces `removed` items, after which the list has `following` more. The chunks of a whole value
+//! only append, and depend only on the value and the chunk size. Chunks have no sequence numbers or
+//! checksums: whatever carries them adds those.
 
 mod assembler;
 pub(crate) mod detached;

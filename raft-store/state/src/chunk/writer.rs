@@ -29,7 +29,8 @@ pub struct ValueWriter {
 }
 
 impl ValueWriter {
-    /// Creates a writer of chunks of at most `chunk_bytes`, for [`ValueAssembler::new`](super::ValueAssembler::new).
+    /// Creates a writer of chunks of at most `chunk_bytes`, for
+    /// [`ValueAssembler::new`](super::ValueAssembler::new).
     pub fn new(value: Value, chunk_bytes: usize) -> Self {
         Self {
             value,
@@ -44,8 +45,8 @@ impl ValueWriter {
     /// Creates a writer of the changes from `old` to `new`, for
     /// [`ValueAssembler::changing`](super::ValueAssembler::changing) with a value equal to `old`.
     ///
-    /// This works for any two values. If both are clones of one collection, only the modified pages are sent. The
-    /// first chunk takes time proportional to their number.
+    /// This works for any two values. If both are clones of one collection, only the modified pages are sent.
+    /// The first chunk takes time proportional to their number.
     pub fn changes(old: &Value, new: Value, chunk_bytes: usize) -> Self {
         Self { base: old.collection().cloned(), ..Self::new(new, chunk_bytes) }
     }

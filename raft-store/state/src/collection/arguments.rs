@@ -49,7 +49,8 @@ pub(super) fn positive(argument: &[u8]) -> Result<usize, Rejection> {
     count.ok_or_else(|| redis_error("value is out of range, must be positive"))
 }
 
-/// Parses a score or another double, which may be infinite. A number that overflows or underflows a double is invalid.
+/// Parses a score or another double, which may be infinite. A number that overflows or underflows a double is
+/// invalid.
 pub fn double(argument: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(argument).ok()?;
     let number: f64 = text.parse().ok()?;
@@ -59,8 +60,8 @@ pub fn double(argument: &[u8]) -> Option<f64> {
     (!is_out_of_range && !number.is_nan()).then_some(number)
 }
 
-/// Parses the end of a range of scores. Redis uses C's `strtod` without further checks here, so leading blanks and numbers
-/// out of range are accepted, and an empty string is 0.
+/// Parses the end of a range of scores. Redis uses C's `strtod` without further checks here, so leading
+/// blanks and numbers out of range are accepted, and an empty string is 0.
 pub(super) fn parse_score_bound(argument: &[u8]) -> Option<f64> {
     if argument.is_empty() {
         return Some(0.0);
@@ -87,7 +88,8 @@ pub(super) fn parse_index_range(first: &[u8], last: &[u8], len: usize) -> Result
     Ok(if first < end { first..end } else { 0..0 })
 }
 
-/// Parses `[count [option]]` of `HRANDFIELD` and `ZRANDMEMBER`. Returns the count, and whether the option is present.
+/// Parses `[count [option]]` of `HRANDFIELD` and `ZRANDMEMBER`. Returns the count, and whether the option is
+/// present.
 pub(super) fn count_and_option<'a>(
     arguments: &'a [Bytes],
     option: &str,
@@ -139,7 +141,8 @@ impl Sampler {
         (0..len).filter(|index| is_sampled[*index]).collect()
     }
 
-    /// Floyd's sampling algorithm (Bentley, "Programming Pearls", CACM 1987). `insert` returns whether an index is new.
+    /// Floyd's sampling algorithm (Bentley, "Programming Pearls", CACM 1987). `insert` returns whether an
+    /// index is new.
     fn floyd(&mut self, count: usize, len: usize, mut insert: impl FnMut(usize) -> bool) {
         for last in len - count..len {
             if !insert(self.below(last + 1)) {
@@ -148,8 +151,8 @@ impl Sampler {
         }
     }
 
-    /// Samples indexes below `len` for `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. They are distinct if `count` is
-    /// positive, and may repeat if it is negative.
+    /// Samples indexes below `len` for `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. They are distinct if
+    /// `count` is positive, and may repeat if it is negative.
     pub(super) fn sample(
         &mut self,
         len: usize,

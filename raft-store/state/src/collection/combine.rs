@@ -1,7 +1,7 @@
 //! Union, intersection and difference of sets and sorted sets. Members of an ordinary set have the score 1.
 //!
-//! An intersection or a difference never iterates over a set if it can look up fewer members in it. Scores use only
-//! IEEE 754 addition and multiplication, which give the same result on every platform.
+//! An intersection or a difference never iterates over a set if it can look up fewer members in it. Scores
+//! use only IEEE 754 addition and multiplication, which give the same result on every platform.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,8 @@ impl Combination {
         sets.iter().map(|set| probes.filter(|probes| probes.len() <= set.len()).unwrap_or(set)).collect()
     }
 
-    /// Pairs the sets with their weights. Floating-point sums depend on the order, and Redis begins with the smallest set.
+    /// Pairs the sets with their weights. Floating-point sums depend on the order, and Redis begins with the
+    /// smallest set.
     fn weighted<'a>(&self, sets: &'a [Collection]) -> Vec<(&'a Collection, f64)> {
         let weights = self.weight_bits.iter().map(|bits| f64::from_bits(*bits)).chain(std::iter::repeat(1.0));
         let mut sets: Vec<_> = sets.iter().zip(weights).collect();

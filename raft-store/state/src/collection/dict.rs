@@ -63,8 +63,8 @@ impl Dict {
         self.find(name).is_ok()
     }
 
-    /// Returns whether each name exists and has the given value. Many names are looked up in hash order, so that
-    /// they share the reads of a page.
+    /// Returns whether each name exists and has the given value. Many names are looked up in hash order, so
+    /// that they share the reads of a page.
     pub(super) fn contains_pairs<'a>(&'a self, mut pairs: impl Iterator<Item = NameAndValue<'a>>) -> bool {
         if !self.is_hashed {
             return pairs.all(|(name, value)| self.get(name) == Some(value));
@@ -178,8 +178,8 @@ impl Dict {
         self.is_hashed && count >= BULK_CHANGES_MIN
     }
 
-    /// Updates a dictionary that is in hash order in one pass. `new` receives the arguments for the same name in their
-    /// order. `on_change` then receives the name, its old value and its new one.
+    /// Updates a dictionary that is in hash order in one pass. `new` receives the arguments for the same name
+    /// in their order. `on_change` then receives the name, its old value and its new one.
     pub(super) fn merge<'a, A, V: AsRef<[u8]>>(
         &mut self,
         arguments: &'a [A],

@@ -31,8 +31,8 @@ pub struct CollectionCommand {
     pub implicit_argument: Option<ImplicitArgument>,
     /// Whether the command sets or returns field deadlines; see [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
-    /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
-    /// for a missing key.
+    /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also
+    /// reports for a missing key.
     checks_type_first: fn(&[Bytes]) -> bool,
     /// Returns `true` if the arguments are known to be valid, which saves the dry run.
     accepts: fn(&[Bytes]) -> bool,
@@ -40,7 +40,8 @@ pub struct CollectionCommand {
     selector: Option<Selector>,
 }
 
-/// An input that is not deterministic, and is therefore logged as a command's last argument: a little-endian `u64`.
+/// An input that is not deterministic, and is therefore logged as a command's last argument: a little-endian
+/// `u64`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImplicitArgument {
     /// The seed for picking random elements.
@@ -55,8 +56,8 @@ enum Handler {
     Write(Writer, Growth, Event),
 }
 
-/// The function that implements a read. It receives the arguments after the key, and charges the stored data that it
-/// returns or duplicates to the budget.
+/// The function that implements a read. It receives the arguments after the key, and charges the stored data
+/// that it returns or duplicates to the budget.
 #[derive(Debug)]
 pub(super) enum Reader {
     Hash(fn(&Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
@@ -173,8 +174,8 @@ impl CollectionCommand {
         self.selector.is_some()
     }
 
-    /// Looks up a command by its lower-case name. It is `const`, so that the rows of Redis commands can be resolved at
-    /// compile time.
+    /// Looks up a command by its lower-case name. It is `const`, so that the rows of Redis commands can be
+    /// resolved at compile time.
     pub const fn find(name: &[u8]) -> Option<&'static Self> {
         let mut families: &[&[Self]] = &FAMILIES;
         while let [family, other_families @ ..] = families {
@@ -259,8 +260,8 @@ impl CollectionCall {
         }
     }
 
-    /// Returns the call to execute at group time `now_ms` and Unix time `wall_ms`. A write that needs the times gets
-    /// both in its last argument.
+    /// Returns the call to execute at group time `now_ms` and Unix time `wall_ms`. A write that needs the
+    /// times gets both in its last argument.
     pub(crate) fn at(&self, now_ms: u64, wall_ms: u64) -> Cow<'_, Self> {
         let mut call = Cow::Borrowed(self);
         if self.command.uses_group_time && self.command.is_write() {
@@ -289,7 +290,8 @@ impl CollectionCall {
         }
     }
 
-    /// Executes a read-only command if it succeeds with little work. `stored_bytes` is the size of the collection.
+    /// Executes a read-only command if it succeeds with little work. `stored_bytes` is the size of the
+    /// collection.
     pub(crate) fn try_light_read(
         &self,
         collection: &Collection,

@@ -1,8 +1,8 @@
 //! The hash commands that set, read or remove field deadlines, and `HGETDEL`.
 //!
-//! Their planners parse Redis's options, so the arguments here have fixed positions. An *expiry* is a TTL in ms, `@` and
-//! a Unix time in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a command runs, because the
-//! map removes those first.
+//! Their planners parse Redis's options, so the arguments here have fixed positions. An *expiry* is a TTL in
+//! ms, `@` and a Unix time in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a
+//! command runs, because the map removes those first.
 
 use std::collections::BTreeSet;
 
@@ -74,8 +74,8 @@ impl FieldExpiry {
     }
 }
 
-/// Returns the keyspace event for the expiry in the first argument. A Unix time counts as a future one, because the
-/// planner turns a past one into a TTL of 0.
+/// Returns the keyspace event for the expiry in the first argument. A Unix time counts as a future one,
+/// because the planner turns a past one into a TTL of 0.
 fn expiry_events(arguments: &[Bytes]) -> &'static [&'static str] {
     match arguments.first().map(|expiry| FieldExpiry::parse(expiry, 0)) {
         Some(Ok(FieldExpiry::Persist)) => &["hpersist"],
@@ -180,8 +180,8 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
     Ok(CollectionReply::flag(is_allowed))
 }
 
-/// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is written with
-/// TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
+/// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is
+/// written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
 fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (expiry, _, now_ms) = expiry_and_time(arguments)?;
     let ttl_ms = if let FieldExpiry::AfterMs(ttl_ms) = expiry { ttl_ms } else { 0 };

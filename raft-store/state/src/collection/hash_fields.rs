@@ -1,7 +1,7 @@
 //! The hash data structure: fields with values, and the deadlines of those that expire.
 //!
-//! Field deadlines are on the same clock as the deadline of the entry that contains the hash: group time in a map, and
-//! Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
+//! Field deadlines are on the same clock as the deadline of the entry that contains the hash: group time in a
+//! map, and Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
 
 use std::ops::Deref;
 
@@ -10,7 +10,8 @@ use quorate_base::limits::DEADLINE_MS_MAX;
 
 use super::{Collection, Dict, PagedList, SortedSet};
 
-/// A hash. It dereferences to its fields, including those that are due but not removed yet. Clones share their pages.
+/// A hash. It dereferences to its fields, including those that are due but not removed yet. Clones share
+/// their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hash {
     pub(super) fields: Dict,
@@ -123,7 +124,8 @@ impl Hash {
         deadlines.scored.count_before(|(score, _)| deadlines.deadline_of(score) <= now_ms)
     }
 
-    /// Removes up to `max` fields whose deadline is at or before `now_ms`, the earliest first. Returns their number.
+    /// Removes up to `max` fields whose deadline is at or before `now_ms`, the earliest first. Returns their
+    /// number.
     pub fn remove_expired(&mut self, now_ms: u64, max: usize) -> usize {
         let count = self.count_expired(now_ms).min(max);
         let Some(deadlines) = self.deadlines.as_mut().filter(|_| count > 0) else { return 0 };
@@ -146,7 +148,8 @@ impl Hash {
         Ok(Self { fields, deadlines: Some(Box::new(deadlines)) })
     }
 
-    /// Returns whether the items of one of [`Collection::parts`] after the first are valid from index `start` on.
+    /// Returns whether the items of one of [`Collection::parts`] after the first are valid from index `start`
+    /// on.
     pub(super) fn are_deadlines_valid_from(&self, list: usize, start: usize) -> bool {
         let Some(deadlines) = &self.deadlines else { return false };
         let scored = &deadlines.scored;

@@ -115,8 +115,8 @@ fn lrem(list: &mut PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> 
     Ok(CollectionReply::count(found.len()))
 }
 
-/// Searches the first or the last `len_max` elements for `element`, and returns the indexes of the matches with these `ranks`,
-/// nearest first. Records the work, which is far below the estimate if they are near.
+/// Searches the first or the last `len_max` elements for `element`, and returns the indexes of the matches
+/// with these `ranks`, nearest first. Records the work, which is far below the estimate if they are near.
 fn positions(
     list: &PagedList,
     element: &[u8],

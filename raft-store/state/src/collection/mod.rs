@@ -1,9 +1,9 @@
 //! Collection types (hashes, lists, sets, sorted sets and streams) and their Redis commands.
 //!
-//! All types are built on [`PagedList`], a sequence of byte strings: [`Dict`] for hashes and sets, [`SortedSet`]
-//! and [`EntryStream`]. Each command is a function on one of these, registered in the command table of its
-//! type. Replies and error texts match Redis 7.0. Commands are deterministic: they depend only on the
-//! collection and their arguments.
+//! All types are built on [`PagedList`], a sequence of byte strings: [`Dict`] for hashes and sets,
+//! [`SortedSet`] and [`EntryStream`]. Each command is a function on one of these, registered in the command
+//! table of its type. Replies and error texts match Redis 7.0. Commands are deterministic: they depend only
+//! on the collection and their arguments.
 //!
 //! A small collection is serialised inline in its record. A large one is stored out of line, in pages that
 //! are shared with snapshots.
@@ -302,7 +302,8 @@ impl Collection {
         lists.into_iter().flatten().chain(stream_lists.into_iter().flatten())
     }
 
-    /// Returns the header that is serialised before the lists. It is empty except for streams and field deadlines.
+    /// Returns the header that is serialised before the lists. It is empty except for streams and field
+    /// deadlines.
     fn header(&self) -> Vec<u8> {
         let mut header = Vec::new();
         match self {

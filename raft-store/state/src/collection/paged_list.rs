@@ -2,8 +2,8 @@
 //!
 //! Items are packed into pages of about 1 KiB, and pages are grouped into runs. Clones share both, so
 //! modifying a shared list copies only one page and the page pointers of one run, however long the list is.
-//! Finding an index adds up the counts of runs and pages from the nearer end: a few steps at either end of the
-//! list, and at most about 2,000 additions in 500 MB.
+//! Finding an index adds up the counts of runs and pages from the nearer end: a few steps at either end of
+//! the list, and at most about 2,000 additions in 500 MB.
 //!
 //! ```text
 //! List  ── run ── page    (length varint, item), …     no page and no run is empty
@@ -195,8 +195,8 @@ impl PagedList {
         position.item == 0 && count >= self.runs[position.run].pages[position.page].count as usize
     }
 
-    /// Drops the whole runs, or else the whole pages of one run, that lie within the `count` items from `position` on.
-    /// Returns the number of items removed.
+    /// Drops the whole runs, or else the whole pages of one run, that lie within the `count` items from
+    /// `position` on. Returns the number of items removed.
     fn remove_pages(&mut self, position: ItemPosition, count: usize) -> usize {
         let runs = Arc::make_mut(&mut self.runs);
         let size = |page: &ItemPage| page.bytes.len();
@@ -292,7 +292,8 @@ impl PagedList {
         self.encoded_len_with(0, 0)
     }
 
-    /// Returns the encoded length of the list with `count` more items, which take `bytes` with their length prefixes.
+    /// Returns the encoded length of the list with `count` more items, which take `bytes` with their length
+    /// prefixes.
     pub(super) fn encoded_len_with(&self, count: usize, bytes: usize) -> usize {
         varint_len(self.count + count) + varint_len(self.bytes + bytes) + self.bytes + bytes
     }
@@ -414,8 +415,8 @@ impl ItemPosition {
     }
 }
 
-/// Returns the part (run or page) that contains the item at `index`, and the item's index in it. The parts contain
-/// `total` items. An index equal to `total` maps to the end of the last part.
+/// Returns the part (run or page) that contains the item at `index`, and the item's index in it. The parts
+/// contain `total` items. An index equal to `total` maps to the end of the last part.
 fn locate<T>(parts: &[T], index: usize, total: usize, count_of: impl Fn(&T) -> usize) -> (usize, usize) {
     if index < total / 2 {
         let (part, start) = leading_parts(parts, index, count_of);

@@ -42,8 +42,8 @@ impl Collection {
         }
     }
 
-    /// Returns whether the lists of both collections correspond. Only then may one take pages from the other, because
-    /// a page caches a search prefix that depends on its list.
+    /// Returns whether the lists of both collections correspond. Only then may one take pages from the other,
+    /// because a page caches a search prefix that depends on its list.
     pub(crate) fn has_same_parts(&self, other: &Self) -> bool {
         self.kind() == other.kind() && self.parts().len() == other.parts().len()
     }
@@ -57,8 +57,8 @@ impl Collection {
         shape
     }
 
-    /// Removes the items that are not needed to check further ones, and returns their number and size. They all
-    /// belong to the last list.
+    /// Removes the items that are not needed to check further ones, and returns their number and size. They
+    /// all belong to the last list.
     pub(crate) fn discard_checked(&mut self) -> (usize, usize) {
         let list = match self {
             Self::Hash(Hash { fields: Dict { items, is_hashed: true }, deadlines: None })
@@ -66,7 +66,8 @@ impl Collection {
             | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
             | Self::List(items) => items,
             Self::Stream(stream) => &mut stream.entries,
-            // Each element of a small collection is compared with all others, and each deadline with the fields.
+            // Each element of a small collection is compared with all others, and each deadline with the
+            // fields.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
         };
         let count = list.len().saturating_sub(1);
@@ -75,8 +76,8 @@ impl Collection {
         (count, before - list.item_bytes())
     }
 
-    /// Returns the encoded length that the collection would have without calls of [`Self::discard_checked`], given the
-    /// sums of their results.
+    /// Returns the encoded length that the collection would have without calls of [`Self::discard_checked`],
+    /// given the sums of their results.
     pub(crate) fn encoded_len_with(&self, count: usize, bytes: usize) -> usize {
         let growth =
             self.parts().last().map_or(0, |list| list.encoded_len_with(count, bytes) - list.encoded_len());

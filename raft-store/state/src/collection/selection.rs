@@ -1,5 +1,5 @@
-//! The elements that a range read returns, such as those of `HGETALL` or `ZRANGE`. Their number is known in advance, so a
-//! reply of any size can be produced piece by piece from a frozen clone.
+//! The elements that a range read returns, such as those of `HGETALL` or `ZRANGE`. Their number is known in
+//! advance, so a reply of any size can be produced piece by piece from a frozen clone.
 
 use std::ops::Range;
 
@@ -40,9 +40,9 @@ impl Selection {
         self.indexes.len()
     }
 
-    /// Returns the piece of the reply that follows its first `skipped` elements: the number of its elements, and an
-    /// encoded [`CollectionReply`] of the same type as the whole reply. A piece ends with the element that makes it
-    /// reach [`HEAVY_READ_BYTES`].
+    /// Returns the piece of the reply that follows its first `skipped` elements: the number of its elements,
+    /// and an encoded [`CollectionReply`] of the same type as the whole reply. A piece ends with the element
+    /// that makes it reach [`HEAVY_READ_BYTES`].
     pub fn piece(&self, collection: &Collection, skipped: usize) -> (usize, Bytes) {
         let skipped = skipped.min(self.count());
         let count_max = (self.count() - skipped).min(RANGE_PIECE_ELEMENTS_MAX);

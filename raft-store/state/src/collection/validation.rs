@@ -1,6 +1,6 @@
-//! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors, backups and
-//! snapshots all call it, so a value that one of them accepts is accepted by all. A value that arrives in chunks goes
-//! through the same steps, a few items at a time.
+//! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors,
+//! backups and snapshots all call it, so a value that one of them accepts is accepted by all. A value that
+//! arrives in chunks goes through the same steps, a few items at a time.
 //!
 //! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
 //! round-trip tests check this property.
@@ -19,7 +19,8 @@ impl Collection {
         self.check_counts(0)
     }
 
-    /// Checks the items of one of [`Self::parts`] from index `start` on. All earlier items and lists must be valid.
+    /// Checks the items of one of [`Self::parts`] from index `start` on. All earlier items and lists must be
+    /// valid.
     pub(crate) fn check_items(&self, list: usize, start: usize) -> Result<(), DecodeError> {
         match self {
             Self::Hash(hash) if list > 0 => require(
@@ -82,8 +83,8 @@ impl Collection {
 }
 
 impl EntryStream {
-    /// Checks the entries from index `start` on. Deleted, delivered and pending IDs may exceed the last ID, because
-    /// `XSETID` can lower it.
+    /// Checks the entries from index `start` on. Deleted, delivered and pending IDs may exceed the last ID,
+    /// because `XSETID` can lower it.
     fn check_entries(&self, start: usize) -> Result<(), DecodeError> {
         let mut top = start.checked_sub(1).and_then(|index| self.id_at(index)).unwrap_or(StreamId::ZERO);
         for item in self.entries.iter_from(start) {
@@ -99,7 +100,8 @@ impl EntryStream {
     }
 }
 
-/// Returns whether the bytes are exactly one packed [`PagedList`] with at least one field, and a value for each field.
+/// Returns whether the bytes are exactly one packed [`PagedList`] with at least one field, and a value for
+/// each field.
 fn are_field_pairs(packed: &[u8]) -> bool {
     PagedList::count_packed(packed).is_some_and(|count| count > 0 && count.is_multiple_of(2))
 }

@@ -1,4 +1,5 @@
-//! `apply_staged`: executes a command that is too large for one log entry, and whose encoding was staged in chunks.
+//! `apply_staged`: executes a command that is too large for one log entry, and whose encoding was staged in
+//! chunks.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -6,9 +7,9 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use super::{Command, CommandCodec, CommandKind, Rejection, Reply, TxnId, decode_commands};
 use crate::map::TtlMap;
 
-/// Execute the command that a [staged value](super::Stage) encodes, as if it were at this position of the log entry.
-/// The staged value is dropped whatever the reply is. If it is incomplete, gone or malformed, nothing is changed
-/// ([`Rejection::Aborted`]).
+/// Execute the command that a [staged value](super::Stage) encodes, as if it were at this position of the log
+/// entry. The staged value is dropped whatever the reply is. If it is incomplete, gone or malformed, nothing
+/// is changed ([`Rejection::Aborted`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyStaged {
     /// The ID of the staged value.
@@ -54,7 +55,8 @@ impl CommandKind for ApplyStaged {
         self.tail.len()
     }
 
-    /// [`TtlMap::apply`] replaces this command before it checks the locks, so this runs only if that has failed.
+    /// [`TtlMap::apply`] replaces this command before it checks the locks, so this runs only if that has
+    /// failed.
     fn apply(&self, _map: &mut TtlMap) -> Result<Reply, Rejection> {
         Err(Rejection::Aborted)
     }

@@ -11,8 +11,8 @@ use crate::map::{
     CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, Revision, SlotSet, TtlPolicy, ValuePart,
 };
 
-/// Returns a proptest configuration with a quarter of `full` cases, or with all of them if `FULL_TESTS` is set.
-/// `PROPTEST_CASES` overrides both.
+/// Returns a proptest configuration with a quarter of `full` cases, or with all of them if `FULL_TESTS` is
+/// set. `PROPTEST_CASES` overrides both.
 pub(crate) fn cases(full: u32) -> ProptestConfig {
     if std::env::var_os("PROPTEST_CASES").is_some() {
         return ProptestConfig::default();
@@ -63,8 +63,8 @@ fn tagged_content() -> impl Strategy<Value = Content> {
         .prop_map(|(content, tags)| content.tagged(Tags::of(tags).unwrap()))
 }
 
-/// Returns a value in stored form, sometimes compressed, with its content type. As in the protocol adapters, only UTF-8
-/// is labelled as text.
+/// Returns a value in stored form, sometimes compressed, with its content type. As in the protocol adapters,
+/// only UTF-8 is labelled as text.
 fn stored() -> impl Strategy<Value = (Bytes, Content)> {
     (value(), tagged_content(), prop::bool::weighted(0.2)).prop_map(|(value, content, is_compressed)| {
         let content = content.map_base(|base| match base {

@@ -1,8 +1,8 @@
 //! Command batches: many commands in one Raft entry, stamped with the leader's group time and wall clock.
 //!
 //! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then the
-//! commands without padding. If any commands are tagged, their proposals follow, and then the length of those (4 bytes).
-//! There is no checksum, because WAL frames and peer frames have their own.
+//! commands without padding. If any commands are tagged, their proposals follow, and then the length of those
+//! (4 bytes). There is no checksum, because WAL frames and peer frames have their own.
 
 use std::fmt;
 

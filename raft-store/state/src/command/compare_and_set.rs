@@ -1,5 +1,6 @@
-//! `compare-and-set` and `compare-and-delete`: writes that depend on the current value of a string, as in `SET … IFEQ`
-//! and `DELEX`. The values are compared at apply time, so concurrent writes to the key cause no retries.
+//! `compare-and-set` and `compare-and-delete`: writes that depend on the current value of a string, as in
+//! `SET … IFEQ` and `DELEX`. The values are compared at apply time, so concurrent writes to the key cause no
+//! retries.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -45,8 +46,8 @@ impl CommandCodec for ValueCondition {
     }
 }
 
-/// Write a value if the current one meets a condition. A distributed lock stays protected from eviction, because
-/// its owner renews it with this command.
+/// Write a value if the current one meets a condition. A distributed lock stays protected from eviction,
+/// because its owner renews it with this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompareAndSet {
     /// The condition on the current value.

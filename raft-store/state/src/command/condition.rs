@@ -23,7 +23,8 @@ pub enum Condition {
     AbsentSince(Revision),
     /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
     StringOrAbsent,
-    /// The key is absent or is a collection of this type. Any other value is rejected with [`Rejection::WrongType`].
+    /// The key is absent or is a collection of this type. Any other value is rejected with
+    /// [`Rejection::WrongType`].
     CollectionOrAbsent(CollectionKind),
     /// None of the new value's tags was invalidated since the group had this version. Only `Set` evaluates
     /// this condition.

@@ -28,9 +28,9 @@ pub enum Content {
     /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
     /// empty collection of the same type.
     Collection(Collection),
-    /// Stands for the value and the content type that were [staged](super::Stage) with this ID. The value bytes are
-    /// empty. It appears only in commands, which are rejected with [`Rejection::Aborted`] if that value is incomplete
-    /// or gone. In a transaction, the whole transaction is.
+    /// Stands for the value and the content type that were [staged](super::Stage) with this ID. The value
+    /// bytes are empty. It appears only in commands, which are rejected with [`Rejection::Aborted`] if that
+    /// value is incomplete or gone. In a transaction, the whole transaction is.
     Staged(TxnId),
 }
 

@@ -1,7 +1,8 @@
 //! `delegated`: commits a transaction on behalf of other nodes, and stores its results in their sessions.
 //!
-//! A node that forwards a request does not propose the commit, and the commit may contain the requests of several nodes.
-//! This command lets each of them [`Recover`](super::Recover) its own replies if the proposing node fails.
+//! A node that forwards a request does not propose the commit, and the commit may contain the requests of
+//! several nodes. This command lets each of them [`Recover`](super::Recover) its own replies if the proposing
+//! node fails.
 
 use std::ops::Range;
 
@@ -15,11 +16,12 @@ use super::{
 };
 use crate::map::TtlMap;
 
-/// Apply a commit, and if it succeeds, store each result as the [`Reply::Recovered`] of its proposal. The reply is that of
-/// the commit.
+/// Apply a commit, and if it succeeds, store each result as the [`Reply::Recovered`] of its proposal. The
+/// reply is that of the commit.
 ///
-/// Nothing is applied if a proposal is fenced or obsolete, or if its sender's session is full ([`Rejection::Missing`]).
-/// A rejected commit leaves the proposals open, so it may be attempted again with the same tags.
+/// Nothing is applied if a proposal is fenced or obsolete, or if its sender's session is full
+/// ([`Rejection::Missing`]). A rejected commit leaves the proposals open, so it may be attempted again with
+/// the same tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegated {
     /// The proposal of each sender, and its result.
@@ -31,7 +33,8 @@ pub struct Delegated {
 /// What a group stores for the sender of a delegated proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DelegatedResult {
-    /// A result that was known before the commit, such as a script's. The state machine does not interpret it.
+    /// A result that was known before the commit, such as a script's. The state machine does not interpret
+    /// it.
     Given(Bytes),
     /// The encoded [`Replies`](super::Replies) to these commands of the commit.
     Replies(Range<usize>),
@@ -51,7 +54,8 @@ impl DelegatedResult {
 }
 
 impl TtlMap {
-    /// Returns whether a [`Delegated`] commit would be rejected because this proposal is settled or its session full.
+    /// Returns whether a [`Delegated`] commit would be rejected because this proposal is settled or its
+    /// session full.
     pub fn refuses_proposal(&self, id: ProposalId) -> bool {
         self.sessions.refuses(id)
     }

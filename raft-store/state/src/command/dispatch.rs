@@ -312,15 +312,16 @@ impl Command {
         !self.keys_and_sources().1.is_empty()
     }
 
-    /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an outcome.
+    /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an
+    /// outcome.
     pub fn is_txn_step(&self) -> bool {
         matches!(self.without_delegation(), Self::Prepare(_) | Self::ReleaseSlots(_) | Self::AcquireSlots(_))
             || matches!(self, Self::ApplyStaged(staged) if staged.is_txn_step)
             || self.settles_outcome()
     }
 
-    /// Returns whether the command settles the outcome of a cross-group transaction or of a proposal, or deletes a
-    /// commit record. Such a command never waits, and is accepted when memory or disk is full.
+    /// Returns whether the command settles the outcome of a cross-group transaction or of a proposal, or
+    /// deletes a commit record. Such a command never waits, and is accepted when memory or disk is full.
     pub fn settles_outcome(&self) -> bool {
         matches!(
             self,

@@ -1,5 +1,5 @@
-//! The commands that change TTLs: `expire` and `expire-at` (like Redis's `PEXPIRE` and `PEXPIREAT`), `touch` and
-//! `persist` for one key, and `set-ttl-policies` for namespaces.
+//! The commands that change TTLs: `expire` and `expire-at` (like Redis's `PEXPIRE` and `PEXPIREAT`), `touch`
+//! and `persist` for one key, and `set-ttl-policies` for namespaces.
 //!
 //! Changing a key's deadline preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different deadlines.
@@ -11,7 +11,8 @@ use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap, TtlPolicies};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
-/// expires at once. The command may be rejected with [`Rejection::Missing`] or [`Rejection::ConditionNotMet`].
+/// expires at once. The command may be rejected with [`Rejection::Missing`] or
+/// [`Rejection::ConditionNotMet`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expire {
     /// The key.

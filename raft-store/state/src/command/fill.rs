@@ -1,4 +1,5 @@
-//! `fill` and `renew-fill-lease`: the commands of a client that has a key's fill lease (see `map/fill_lease.rs`).
+//! `fill` and `renew-fill-lease`: the commands of a client that has a key's fill lease (see
+//! `map/fill_lease.rs`).
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
@@ -12,17 +13,17 @@ use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
 /// Store a fetched value, or a marker that there is none. The reply is [`Reply::Written`].
 ///
-/// A fill token is the fencing token of its lease. If that lease has expired or was revoked, the command is rejected with
-/// [`Rejection::VersionMismatch`]. If a tag of the value was invalidated since the token was issued, only the lease ends, and
-/// the reply is [`Reply::Deleted`].
+/// A fill token is the fencing token of its lease. If that lease has expired or was revoked, the command is
+/// rejected with [`Rejection::VersionMismatch`]. If a tag of the value was invalidated since the token was
+/// issued, only the lease ends, and the reply is [`Reply::Deleted`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fill {
     key: Key,
     /// The key of the fill lease. It is not encoded.
     lease: Key,
     token: Option<u64>,
-    /// Writes either a value to `key` or a marker to `lease`. It is boxed so that this command does not enlarge every
-    /// [`Command`].
+    /// Writes either a value to `key` or a marker to `lease`. It is boxed so that this command does not
+    /// enlarge every [`Command`].
     pub(super) set: Box<Set>,
 }
 
@@ -36,8 +37,8 @@ impl Fill {
         Self { key: set.key.clone(), lease: set.key.fill_lease(), token: Some(token), set }
     }
 
-    /// Returns the command that deletes a key, and gives its lease to a placeholder `owner` that fetches nothing.
-    /// Invalidating one of the `tags` removes the marker.
+    /// Returns the command that deletes a key, and gives its lease to a placeholder `owner` that fetches
+    /// nothing. Invalidating one of the `tags` removes the marker.
     pub fn marker(key: Key, owner: &str, ttl_ms: u64, tags: Tags, token: Option<u64>) -> Self {
         let set = Box::new(Set {
             key: key.fill_lease(),
@@ -85,7 +86,8 @@ impl CommandKind for Fill {
             return Ok(set.apply(None, map));
         }
         let written = match set.apply(None, map) {
-            // A tag was invalidated. The waiting readers should fetch the value again now, and not when the lease expires.
+            // A tag was invalidated. The waiting readers should fetch the value again now, and not when the
+            // lease expires.
             Reply::Rejected(Rejection::VersionMismatch { .. }) => None,
             Reply::Rejected(rejection) => return Err(rejection),
             written => Some(written),
@@ -112,10 +114,11 @@ impl CommandCodec for Fill {
     }
 }
 
-/// Restart the TTL of a fill lease, or release it. The reply is [`Reply::Written`] or [`Reply::Deleted`], respectively.
+/// Restart the TTL of a fill lease, or release it. The reply is [`Reply::Written`] or [`Reply::Deleted`],
+/// respectively.
 ///
-/// If the lease has ended, the command is rejected with [`Rejection::VersionMismatch`]. It therefore neither revives a
-/// revoked lease nor affects another client's.
+/// If the lease has ended, the command is rejected with [`Rejection::VersionMismatch`]. It therefore neither
+/// revives a revoked lease nor affects another client's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewFillLease {
     key: Key,
@@ -126,7 +129,8 @@ pub struct RenewFillLease {
 }
 
 impl RenewFillLease {
-    /// Returns the command that gives a key's fill lease `ttl_ms` of group time from now on. 0 releases the lease.
+    /// Returns the command that gives a key's fill lease `ttl_ms` of group time from now on. 0 releases the
+    /// lease.
     pub fn new(key: Key, token: u64, ttl_ms: u64) -> Self {
         Self { lease: key.fill_lease(), key, token, ttl_ms }
     }
@@ -147,7 +151,8 @@ impl CommandKind for RenewFillLease {
     const TAG: u8 = 123;
     const NAME: &str = "renew-fill-lease";
 
-    /// A prepared renewal must lock the key too. Otherwise a write could revoke the lease, and the commit would restore it.
+    /// A prepared renewal must lock the key too. Otherwise a write could revoke the lease, and the commit
+    /// would restore it.
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
         [Some((&self.key, Access::Writes)), Some((&self.lease, Access::Writes))]
     }
@@ -173,7 +178,8 @@ fn admit_lease(map: &TtlMap, lease: &Key, token: Option<u64>) -> Result<(), Reje
     }
 }
 
-/// Returns the token of a fill lease, or `None` for a marker. Unlike the lease's version, it survives a renewal.
+/// Returns the token of a fill lease, or `None` for a marker. Unlike the lease's version, it survives a
+/// renewal.
 pub(crate) fn fill_token(lease: &FoundRecord<'_>) -> Option<u64> {
     LockValue::of(lease).ok().map(|lease| lease.fence).filter(|token| *token > 0)
 }

@@ -1,4 +1,5 @@
-//! `get`: reads a key in a transaction, or in a pipeline that also writes. Other reads do not go through the log.
+//! `get`: reads a key in a transaction, or in a pipeline that also writes. Other reads do not go through the
+//! log.
 
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;

@@ -27,8 +27,8 @@ pub struct PfAdd {
 }
 
 impl PfAdd {
-    /// Creates the command that adds `elements`. It keeps only the hash with the highest rank for each register,
-    /// so its size is limited however many elements there are.
+    /// Creates the command that adds `elements`. It keeps only the hash with the highest rank for each
+    /// register, so its size is limited however many elements there are.
     pub fn new(key: Key, elements: &[Bytes], len_max: u64) -> Self {
         let mut highest = BTreeMap::new();
         for element in elements {

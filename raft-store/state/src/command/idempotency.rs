@@ -46,9 +46,10 @@ impl Idempotent {
         Ok(reply(&mut stored).map_err(corrupt)?.shifted(found.record.stamp.modified_ms as i64))
     }
 
-    /// Returns whether the request's owner may store another reply. A token may use as much as is still free, so it never
-    /// takes more than half, and several leave something for the next (Choudhury and Hahne, "Dynamic Queue Length
-    /// Thresholds for Shared-Memory Packet Switches", 1998). The reply that reaches the limit may exceed it.
+    /// Returns whether the request's owner may store another reply. A token may use as much as is still free,
+    /// so it never takes more than half, and several leave something for the next (Choudhury and Hahne,
+    /// "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998). The reply that reaches the
+    /// limit may exceed it.
     fn has_capacity(&self, map: &TtlMap) -> bool {
         let limit = IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR);
         let owner = self.reply_key.namespace();
@@ -61,7 +62,8 @@ impl Idempotent {
         own < IDEMPOTENCY_OWNER_BYTES_MIN || own + others + reserved <= limit
     }
 
-    /// Returns the command that stores `reply`, the reply of the branch at `now_ms`, or `None` if it has applied nothing.
+    /// Returns the command that stores `reply`, the reply of the branch at `now_ms`, or `None` if it has
+    /// applied nothing.
     pub fn record_of(&self, reply: &Reply, now_ms: u64) -> Option<Set> {
         let Reply::Branched { replies, .. } = reply else { return None };
         if replies.iter().all(|reply| matches!(reply, Reply::Rejected(_))) || mutant!(SkipDeduplication) {

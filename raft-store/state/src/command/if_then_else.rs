@@ -11,8 +11,8 @@ use crate::map::{KeyLocation, TtlMap};
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
 /// and one reply for each of its commands. A rejected command does not stop the others.
 ///
-/// Nothing is changed if the group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]),
-/// or if the chosen commands could do too much work ([`Rejection::TooCostly`]).
+/// Nothing is changed if the group does not own the slot of some key, in either branch
+/// ([`Rejection::NotOwner`]), or if the chosen commands could do too much work ([`Rejection::TooCostly`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions

@@ -67,8 +67,8 @@ impl CommandKind for Incr {
 }
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
-/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
-/// with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
+/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text,
+/// or the command is rejected with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncrFloat {
     /// The key.

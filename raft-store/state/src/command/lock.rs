@@ -1,7 +1,7 @@
 //! `acquire-lock` and `release-lock`: distributed locks with fencing tokens.
 //!
-//! A lock is an ordinary key with a deadline, whose value is a [`LockValue`]. The owner is compared when the command
-//! is applied, so a client needs no read before it.
+//! A lock is an ordinary key with a deadline, whose value is a [`LockValue`]. The owner is compared when the
+//! command is applied, so a client needs no read before it.
 
 use bytes::Bytes;
 use quorate_base::key::Key;
@@ -49,8 +49,8 @@ fn not_a_lock() -> Rejection {
     Rejection::InvalidArgument("the lock's key contains a value that is not a lock".into())
 }
 
-/// Acquire a free lock, or restart its TTL for its current owner. The reply is [`Reply::Written`] with the lock's value.
-/// If another owner has the lock, the reply is [`Reply::Found`].
+/// Acquire a free lock, or restart its TTL for its current owner. The reply is [`Reply::Written`] with the
+/// lock's value. If another owner has the lock, the reply is [`Reply::Found`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcquireLock {
     /// The key of the lock.
@@ -140,8 +140,8 @@ impl CommandKind for ReleaseLock {
 }
 
 impl Command {
-    /// Like [`Self::growth`], for a leader that admits the command to this map. An owner can thus renew its lock on a full
-    /// node, but cannot acquire another.
+    /// Like [`Self::growth`], for a leader that admits the command to this map. An owner can thus renew its
+    /// lock on a full node, but cannot acquire another.
     pub fn growth_on(&self, map: &TtlMap) -> Growth {
         let own = |command: &Self| match command {
             Self::AcquireLock(lock) if map.meets(&lock.key, Condition::Present) => Growth::None,

@@ -1,8 +1,8 @@
-//! The commands of slot migration: `copy-slots` stages keys in the destination group, `release-slots` makes the
-//! source stop serving the slots, and `acquire-slots` commits the change of ownership.
+//! The commands of slot migration: `copy-slots` stages keys in the destination group, `release-slots` makes
+//! the source stop serving the slots, and `acquire-slots` commits the change of ownership.
 //!
-//! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys from
-//! a backup or another store.
+//! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys
+//! from a backup or another store.
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::slot::{SLOTS, Slot};
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
 use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, release_slots};
 
-/// Stage keys of slots that the source group still owns. They are invisible until [`AcquireSlots`]. The command
-/// is rejected with [`Rejection::Aborted`] if another copy has started since.
+/// Stage keys of slots that the source group still owns. They are invisible until [`AcquireSlots`]. The
+/// command is rejected with [`Rejection::Aborted`] if another copy has started since.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopySlots {
     /// The ID of the transaction that will transfer the slots.
@@ -87,7 +87,8 @@ impl CommandKind for ReleaseSlots {
 pub struct AcquireSlots {
     /// The transaction ID.
     pub id: TxnId,
-    /// This group's time in ms from before the source stopped serving; see [`Prepare::start_ms`](super::Prepare::start_ms).
+    /// This group's time in ms from before the source stopped serving; see
+    /// [`Prepare::start_ms`](super::Prepare::start_ms).
     pub start_ms: u64,
     /// The source group, from which the slots migrate.
     pub from: GroupId,
@@ -143,8 +144,8 @@ impl CommandCodec for AcquireSlots {
 /// Used for a group's initial slots, for its removal, and for recovery after a majority of the nodes was
 /// lost. Otherwise slots move by slot migration ([`ReleaseSlots`]). The entries of
 /// unassigned slots are dropped. A stale assignment is a no-op, so the command is safe to retry. It is
-/// rejected with [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while a
-/// slot migration involves the group.
+/// rejected with [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while
+/// a slot migration involves the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignSlots {
     /// The epoch of the assignment: 1 for the first one, or [`AssignSlots::LAST`]. A new map has epoch 0.

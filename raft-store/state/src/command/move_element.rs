@@ -49,7 +49,8 @@ impl MoveElement {
         Some(((self.to.clone(), condition), push))
     }
 
-    /// Returns the command that reads the element if the move rotates a list, which means that both keys are the same.
+    /// Returns the command that reads the element if the move rotates a list, which means that both keys are
+    /// the same.
     fn peek_command(&self) -> Option<Command> {
         if self.from != self.to {
             return None;
@@ -71,8 +72,8 @@ impl MoveElement {
 
     /// Returns the steps that follow the first one, given its reply.
     ///
-    /// A rotation pushes before it pops, as in Redis. Otherwise a list of one element would be deleted and created
-    /// again, and would lose its deadline.
+    /// A rotation pushes before it pops, as in Redis. Otherwise a list of one element would be deleted and
+    /// created again, and would lose its deadline.
     pub fn remaining_steps(&self, reply: &Reply) -> Vec<Command> {
         let Some((_, push)) = self.push_command(reply) else { return Vec::new() };
         if self.peek_command().is_some() { vec![push, self.pop_command()] } else { vec![push] }

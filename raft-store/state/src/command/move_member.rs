@@ -11,8 +11,8 @@ use super::{
 use crate::collection::{Collection, CollectionCall, CollectionCommand, CollectionKind, CollectionReply};
 use crate::map::{KeyLocation, TtlMap};
 
-/// Move a member from one set to another. The reply is a [`Reply::Collection`]: 1 if the source had the member,
-/// otherwise 0.
+/// Move a member from one set to another. The reply is a [`Reply::Collection`]: 1 if the source had the
+/// member, otherwise 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveMember {
     /// The source key.

@@ -8,8 +8,8 @@ use crate::map::{KeyLocation, TtlMap};
 
 /// Take a new version from the group's counter, and return it as [`Reply::Length`]. No key changes.
 ///
-/// Of two transactions that write a common key, the later one gets the higher version from the key's group, even
-/// if it deletes the key or leaves it unchanged.
+/// Of two transactions that write a common key, the later one gets the higher version from the key's group,
+/// even if it deletes the key or leaves it unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextVersion {
     /// A key of the transaction, which selects the group.

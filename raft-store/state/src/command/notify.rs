@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Access, CommandKind, Rejection, Reply};
 use crate::map::{EventClass, TtlMap};
 
-/// Names the keyspace events of a key. The enclosing [`Txn`](super::Txn) emits them in place of the events of its
-/// other commands on that key. The command changes nothing, and the reply is [`Reply::Done`].
+/// Names the keyspace events of a key. The enclosing [`Txn`](super::Txn) emits them in place of the events of
+/// its other commands on that key. The command changes nothing, and the reply is [`Reply::Done`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notify {
     /// The key that the events are about.

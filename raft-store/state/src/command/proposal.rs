@@ -1,7 +1,7 @@
 //! Proposal ids, and `recover`, which finds out whether a proposal was applied.
 //!
-//! A node tags the commands that it sends to a group. The group keeps their replies until the node acknowledges
-//! them, so a node that loses a reply can ask for it instead of executing the commands twice.
+//! A node tags the commands that it sends to a group. The group keeps their replies until the node
+//! acknowledges them, so a node that loses a reply can ask for it instead of executing the commands twice.
 
 use std::ops::Range;
 
@@ -48,8 +48,8 @@ pub struct TaggedProposal {
     pub tag: ProposalTag,
     /// The positions of the commands in their batch. There is at least one.
     pub commands: Range<usize>,
-    /// If the proposal joins independent requests: where each one after the first begins, counted from the proposal's
-    /// first command, in ascending order.
+    /// If the proposal joins independent requests: where each one after the first begins, counted from the
+    /// proposal's first command, in ascending order.
     pub request_starts: Vec<u32>,
 }
 
@@ -72,7 +72,8 @@ const HAS_SENDER: u8 = 1;
 /// A flag of an encoded proposal: it ends with the starts of its requests.
 const HAS_REQUESTS: u8 = 2;
 
-/// Appends the proposals of a batch, which must be in the order of their commands. A repeated sender is omitted and numbers are stored as differences.
+/// Appends the proposals of a batch, which must be in the order of their commands. A repeated sender is
+/// omitted and numbers are stored as differences.
 pub(super) fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
     put_varint(out, proposals.len() as u64);
     let mut last_sender = None;

@@ -9,8 +9,8 @@ use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
 /// Move a value to another key, with its content, deadline and creation time. It replaces the value of that
 /// key. The reply is [`Reply::Written`] about `to`, which gets a new version. The command is rejected with
-/// [`Rejection::Missing`] if `from` is absent, and with [`Rejection::ConditionNotMet`] if `to` must be absent and is
-/// not. A key that is renamed to itself stays as it is, including its version.
+/// [`Rejection::Missing`] if `from` is absent, and with [`Rejection::ConditionNotMet`] if `to` must be absent
+/// and is not. A key that is renamed to itself stays as it is, including its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
     /// The old name of the key.
@@ -64,8 +64,8 @@ impl CommandKind for Rename {
 
 /// Write a key's value, content and deadline to another key. If that key exists, it keeps its creation time,
 /// as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
-/// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::ConditionNotMet`] if `to` exists and
-/// must not be replaced, or is `from` itself.
+/// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::ConditionNotMet`] if `to`
+/// exists and must not be replaced, or is `from` itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
     /// The key to copy.
@@ -77,7 +77,8 @@ pub struct Copy {
 }
 
 impl Copy {
-    /// Returns `false` if these encoded commands certainly contain no `Copy`. This is much faster than decoding them.
+    /// Returns `false` if these encoded commands certainly contain no `Copy`. This is much faster than
+    /// decoding them.
     pub fn may_be_in(commands: &[u8]) -> bool {
         commands.contains(&Self::TAG)
     }

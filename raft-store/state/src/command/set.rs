@@ -36,7 +36,8 @@ impl Set {
         Change { is_lock: self.condition == Condition::Absent, ..change }
     }
 
-    /// Writes the value, after the key has been admitted. `keeps_lock` says that the key remains a distributed lock.
+    /// Writes the value, after the key has been admitted. `keeps_lock` says that the key remains a
+    /// distributed lock.
     #[inline]
     pub(super) fn write(
         &self,

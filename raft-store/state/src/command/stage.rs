@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
 use crate::map::TtlMap;
 
-/// Add a [chunk](crate::chunk) to a staged value. The value is invisible until a [`Set`](super::Set), or an entry of
-/// an [`Import`](super::Import) or of a slot migration, names it with [`Content::Staged`](super::Content::Staged). A
-/// [`Finish`](super::Finish) that aborts the ID drops it.
+/// Add a [chunk](crate::chunk) to a staged value. The value is invisible until a [`Set`](super::Set), or an
+/// entry of an [`Import`](super::Import) or of a slot migration, names it with
+/// [`Content::Staged`](super::Content::Staged). A [`Finish`](super::Finish) that aborts the ID drops it.
 ///
-/// The reply is [`Reply::Length`] with the number of chunks that the group has. A chunk with any other sequence number
-/// is ignored, so chunks may be repeated or reordered. An invalid chunk is rejected with
+/// The reply is [`Reply::Length`] with the number of chunks that the group has. A chunk with any other
+/// sequence number is ignored, so chunks may be repeated or reordered. An invalid chunk is rejected with
 /// [`Rejection::InvalidArgument`], and drops the value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stage {
@@ -27,17 +27,19 @@ pub struct Stage {
     pub chunk: Bytes,
 }
 
-/// What the chunks of a staged value carry. If the base of changes is missing, the first chunk is rejected with
-/// [`Rejection::Aborted`].
+/// What the chunks of a staged value carry. If the base of changes is missing, the first chunk is rejected
+/// with [`Rejection::Aborted`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StageStart {
     /// A whole value, which is validated and may therefore come from outside the cluster.
     Value {
-        /// The size of the value. The leader refuses the first chunk if that many bytes do not fit into its memory.
+        /// The size of the value. The leader refuses the first chunk if that many bytes do not fit into its
+        /// memory.
         bytes: u64,
     },
-    /// A whole value of an import or a mirror. Its sender may stop at any chunk, so the chunks count towards its namespace.
-    /// A chunk that exceeds the quota is rejected with [`Rejection::OverBudget`], and drops the value.
+    /// A whole value of an import or a mirror. Its sender may stop at any chunk, so the chunks count towards
+    /// its namespace. A chunk that exceeds the quota is rejected with [`Rejection::OverBudget`], and drops
+    /// the value.
     Imported {
         /// As for [`Self::Value`].
         bytes: u64,
@@ -48,7 +50,8 @@ pub enum StageStart {
     },
     /// Changes to the complete staged value with this ID, which the new one replaces.
     ChangesToStaged(TxnId),
-    /// Changes to the value of a key, which may be in a slot that is migrating to the group. The key is not modified.
+    /// Changes to the value of a key, which may be in a slot that is migrating to the group. The key is not
+    /// modified.
     ChangesToKey {
         /// The key whose value is the base.
         key: Key,

@@ -1,7 +1,7 @@
 //! Shared code of the commands that modify a byte range of a string.
 //!
-//! A large string is modified in place, unless a snapshot or a reply still shares it. The cost of an edit then depends
-//! on the bytes that it writes, not on the length of the string.
+//! A large string is modified in place, unless a snapshot or a reply still shares it. The cost of an edit
+//! then depends on the bytes that it writes, not on the length of the string.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,7 +12,8 @@ use quorate_base::limits::VALUE_BYTES_CEILING;
 use super::{Content, Rejection, Written};
 use crate::map::{FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
 
-/// A large string that outgrows its allocation gets 1/N more, so that appending takes amortised constant time.
+/// A large string that outgrows its allocation gets 1/N more, so that appending takes amortised constant
+/// time.
 const SPARE_CAPACITY_DIVISOR: usize = 8;
 
 /// A string value that is being modified.
@@ -73,10 +74,11 @@ impl ValueEdit {
         }
     }
 
-    /// Returns the padded value. It may have been taken out of the map, so the caller must write it, with a valid content
-    /// type. Everything else that could make that write fail is checked first.
+    /// Returns the padded value. It may have been taken out of the map, so the caller must write it, with a
+    /// valid content type. Everything else that could make that write fail is checked first.
     ///
-    /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the budget.
+    /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the
+    /// budget.
     pub(super) fn take(
         &mut self,
         map: &mut TtlMap,
@@ -101,8 +103,9 @@ impl ValueEdit {
         Ok(bytes)
     }
 
-    /// Writes the value after `change` has modified it, preserving its deadline and media type. Text remains text if it
-    /// is still UTF-8 around the `changed` ranges. JSON becomes octets, because the result was not validated as JSON.
+    /// Writes the value after `change` has modified it, preserving its deadline and media type. Text remains
+    /// text if it is still UTF-8 around the `changed` ranges. JSON becomes octets, because the result was not
+    /// validated as JSON.
     pub(super) fn write(
         mut self,
         map: &mut TtlMap,
@@ -122,7 +125,8 @@ impl ValueEdit {
     }
 }
 
-/// Returns whether the characters that touch a range are valid. Checking all text would take time for each small edit.
+/// Returns whether the characters that touch a range are valid. Checking all text would take time for each
+/// small edit.
 fn is_utf8_around(bytes: &[u8], range: Range<usize>) -> bool {
     const CHAR_BYTES_MAX: usize = 4;
     let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;

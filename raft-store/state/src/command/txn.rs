@@ -28,11 +28,11 @@ pub struct Txn {
     pub watched: Vec<(Key, Condition)>,
     /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
-    /// Whether the commands commit a [dry run](crate::map::DryRun), which has measured their work on the watched versions
-    /// and kept it within the budget. The estimate is then not checked.
+    /// Whether the commands commit a [dry run](crate::map::DryRun), which has measured their work on the
+    /// watched versions and kept it within the budget. The estimate is then not checked.
     pub is_measured: bool,
-    /// A prepared transaction without writes, whose lock has kept the fields of hashes from expiring since they were read.
-    /// It ends just before this one runs, and the fields that are due expire afterwards.
+    /// A prepared transaction without writes, whose lock has kept the fields of hashes from expiring since
+    /// they were read. It ends just before this one runs, and the fields that are due expire afterwards.
     pub unlocks: Option<TxnId>,
 }
 
@@ -42,15 +42,16 @@ impl Txn {
         Self { watched, commands, is_measured: false, unlocks: None }
     }
 
-    /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large enough.
+    /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large
+    /// enough.
     pub fn may_be_too_costly(&self) -> bool {
         TxnWork::of(self.commands.iter(), |_| WORK_BYTES_MAX + 1).check().is_err()
     }
 
     /// Lets leaders accept the transaction from their reserve if memory is full.
     ///
-    /// The mark is a watch without a condition on one key of each group in which the transaction stores data. It
-    /// therefore reaches every share of a cross-group transaction, and has no effect when it is applied.
+    /// The mark is a watch without a condition on one key of each group in which the transaction stores data.
+    /// It therefore reaches every share of a cross-group transaction, and has no effect when it is applied.
     pub fn allow_oom<G: Ord>(&mut self, group_of: impl Fn(&Key) -> G) {
         let growing = self.commands.iter().filter(|command| command.growth() != Growth::None);
         let keys: BTreeMap<G, &Key> =
@@ -64,7 +65,8 @@ impl Txn {
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
 
-    /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes all writes.
+    /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes
+    /// all writes.
     pub(super) fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
         self.all_keys().try_for_each(|key| map.check_owner(key.slot()))?;
         // Otherwise a rename could delete its source without writing its destination.
@@ -82,7 +84,8 @@ impl Txn {
 }
 
 impl Command {
-    /// Returns whether the command is a transaction, or a share of one, that was marked by [`Txn::allow_oom`].
+    /// Returns whether the command is a transaction, or a share of one, that was marked by
+    /// [`Txn::allow_oom`].
     pub fn allows_oom(&self) -> bool {
         self.txn().is_some_and(|txn| txn.watched.iter().any(|(_, condition)| *condition == Condition::None))
     }

@@ -28,8 +28,8 @@ impl CommandKind for Resolve {
     }
 }
 
-/// Abort a transaction of which all participants may have prepared. Only its coordinator may send this, and only if it
-/// has not reported a commit.
+/// Abort a transaction of which all participants may have prepared. Only its coordinator may send this, and
+/// only if it has not reported a commit.
 ///
 /// | Reply | Meaning |
 /// |---|---|

@@ -25,19 +25,23 @@ pub(crate) fn txn_id(input: &mut Decoder) -> Result<TxnId, DecodeError> {
     Ok(TxnId(u128::from(input.u64()?) << u64::BITS | u128::from(input.u64()?)))
 }
 
-/// Compute the results of commands, and lock their keys. The transaction has committed once all its participants have
-/// applied this. The reply is what the commands return in that case. If it is a rejection, no key is locked.
+/// Compute the results of commands, and lock their keys. The transaction has committed once all its
+/// participants have applied this. The reply is what the commands return in that case. If it is a rejection,
+/// no key is locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepare {
     /// The transaction ID.
     pub id: TxnId,
-    /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and never commits.
+    /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and
+    /// never commits.
     pub participants: Vec<GroupId>,
-    /// This group's time in ms from before any participant was prepared. An earlier time is safe. The command is rejected
-    /// with [`Rejection::Aborted`] if it is too far in the past, because an abort record may have expired since.
+    /// This group's time in ms from before any participant was prepared. An earlier time is safe. The command
+    /// is rejected with [`Rejection::Aborted`] if it is too far in the past, because an abort record may have
+    /// expired since.
     pub start_ms: u64,
-    /// Whether the commands are independent commands of pipelines, which have a reply budget each. If in total they
-    /// exceed the budget of a log entry, the step is rejected with [`Rejection::OverBudget`], and the sender splits them.
+    /// Whether the commands are independent commands of pipelines, which have a reply budget each. If in
+    /// total they exceed the budget of a log entry, the step is rejected with [`Rejection::OverBudget`], and
+    /// the sender splits them.
     pub is_pipeline: bool,
     /// The commands on this group's keys.
     pub txn: Txn,
@@ -88,7 +92,8 @@ impl CommandKind for Prepare {
         if !mutant!(AcceptLatePrepare) {
             map.txns.check_can_commit(self.id, self.start_ms, map.time_ms())?;
         }
-        // A share may have no keys. A group without slots may be about to be removed, and could then not be queried.
+        // A share may have no keys. A group without slots may be about to be removed, and could then not be
+        // queried.
         if map.owned().1.is_empty() {
             return Err(Rejection::NotOwner);
         }
@@ -116,8 +121,9 @@ impl CommandCodec for Prepare {
     }
 }
 
-/// Commit or abort a prepared transaction, and unlock its keys. A commit leaves a record until [`Forget`]. An unknown ID is
-/// a no-op, so the command is safe to retry. Aborting the ID of a [staged value](super::Stage) drops that value.
+/// Commit or abort a prepared transaction, and unlock its keys. A commit leaves a record until [`Forget`]. An
+/// unknown ID is a no-op, so the command is safe to retry. Aborting the ID of a [staged value](super::Stage)
+/// drops that value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
     /// The transaction ID.
@@ -126,7 +132,8 @@ pub struct Finish {
     pub commits: bool,
 }
 
-/// Returns whether encoded commands begin with a [`Finish`] or a [`Forget`]. Senders do not mix those with others.
+/// Returns whether encoded commands begin with a [`Finish`] or a [`Forget`]. Senders do not mix those with
+/// others.
 #[inline]
 pub fn is_cleanup(commands: &Bytes) -> bool {
     matches!(commands.first(), Some(&(Finish::TAG | Forget::TAG)))

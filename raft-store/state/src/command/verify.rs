@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{CommandKind, Rejection, Reply};
 use crate::map::TtlMap;
 
-/// Start a consistency check. The map does not change; its owner freezes it after the entry. The reply is [`Reply::Done`].
+/// Start a consistency check. The map does not change; its owner freezes it after the entry. The reply is
+/// [`Reply::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verify {
     /// The random id under which replicas report their digests.

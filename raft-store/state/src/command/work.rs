@@ -1,7 +1,8 @@
-//! Upper limits for the work of commands, which are known before they run (`docs/design/resource-budgets.md`).
+//! Upper limits for the work of commands, which are known before they run
+//! (`docs/design/resource-budgets.md`).
 //!
-//! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply budget, or
-//! because a command removes the elements that it visits.
+//! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply
+//! budget, or because a command removes the elements that it visits.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ impl Command {
         TxnWork::of(std::iter::once(self).chain(self.nested()), |key| map.scan_bytes(key)).total_bytes
     }
 
-    /// Returns the most work of the command without its nested ones. `scan_bytes` returns the work of one pass over the
-    /// value of a key, and is called only if that matters.
+    /// Returns the most work of the command without its nested ones. `scan_bytes` returns the work of one
+    /// pass over the value of a key, and is called only if that matters.
     pub(super) fn own_work_bytes(&self, scan_bytes: impl FnOnce(&Key) -> usize) -> usize {
         match self {
             Self::OnCollection(on) => on.call.work_bytes(|| scan_bytes(&on.key)),
@@ -97,8 +98,8 @@ pub(super) struct TxnWork {
 }
 
 impl TxnWork {
-    /// Adds up the work of `commands`, each on the largest values that the earlier ones can leave behind. `stored` returns
-    /// the work of one pass over the value that a key has before the first command.
+    /// Adds up the work of `commands`, each on the largest values that the earlier ones can leave behind.
+    /// `stored` returns the work of one pass over the value that a key has before the first command.
     pub(super) fn of<'a>(
         commands: impl Iterator<Item = &'a Command> + Clone,
         stored: impl Fn(&Key) -> usize,
@@ -122,7 +123,8 @@ impl TxnWork {
         work
     }
 
-    /// Checks that the commands may be applied from the log. One or two always may, however large their values are.
+    /// Checks that the commands may be applied from the log. One or two always may, however large their
+    /// values are.
     ///
     /// # Errors
     /// [`Rejection::TooCostly`] if they may not.

@@ -57,13 +57,15 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The commands of a log entry that their senders will retry. Later commands of the same sender must not overtake them.
+/// The commands of a log entry that their senders will retry. Later commands of the same sender must not
+/// overtake them.
 #[derive(Debug, Default)]
 struct Retried {
-    /// The end of the latest request with such a command, and the rejection. The rest of that request is retried too.
+    /// The end of the latest request with such a command, and the rejection. The rest of that request is
+    /// retried too.
     request: Option<(usize, Rejection)>,
-    /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is unknown, so they
-    /// keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
+    /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is
+    /// unknown, so they keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
     keys: BTreeMap<Key, Rejection>,
 }
 
@@ -95,8 +97,8 @@ impl TtlMap {
         self.apply_observed(entry, |_| ())
     }
 
-    /// Does the same as [`Self::apply`]. Calls `observe` with each command and its position before it is applied, and with `None`
-    /// after the last one.
+    /// Does the same as [`Self::apply`]. Calls `observe` with each command and its position before it is
+    /// applied, and with `None` after the last one.
     pub fn apply_observed(
         &mut self,
         entry: &CommandBatch,
@@ -119,9 +121,9 @@ impl TtlMap {
         mut observe: impl FnMut(Option<(usize, &Command)>),
     ) -> Vec<Reply> {
         let refused = self.begin_entry(entry, proposals);
-        // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
-        // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
-        // Once its work is used up, only the expensive ones are.
+        // Each command has a budget of its own, so that one client cannot make the command of another fail.
+        // To limit the sum, all key commands after the one that fills the entry's budget are retried in a
+        // later entry, in order. Once its work is used up, only the expensive ones are.
         let mut charged_bytes = 0;
         let mut work_bytes = 0;
         let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
@@ -165,8 +167,8 @@ impl TtlMap {
         replies
     }
 
-    /// Readies the keys of a command of a log entry. Returns `false` if it must be retried, because they are locked or have
-    /// more due fields than `field_budget`.
+    /// Readies the keys of a command of a log entry. Returns `false` if it must be retried, because they are
+    /// locked or have more due fields than `field_budget`.
     fn ready_keys(&mut self, command: &Command, field_budget: &mut usize) -> bool {
         if let Some(lock) = command.txn().and_then(|txn| txn.unlocks).filter(|id| self.txns.is_prepared(*id))
         {
@@ -181,8 +183,8 @@ impl TtlMap {
         self.last_entry_bytes
     }
 
-    /// Advances group time to that of a log entry, and admits its proposals. Returns the positions of the commands that
-    /// must not be applied.
+    /// Advances group time to that of a log entry, and admits its proposals. Returns the positions of the
+    /// commands that must not be applied.
     pub(super) fn begin_entry(
         &mut self,
         entry: &CommandBatch,

@@ -1,5 +1,5 @@
-//! Heavy reads, which return a copy-on-write clone of their value, so that the reader can do the work without the map's
-//! lock. Commands in the log never defer their reads, so nothing here affects the replicated state.
+//! Heavy reads, which return a copy-on-write clone of their value, so that the reader can do the work without
+//! the map's lock. Commands in the log never defer their reads, so nothing here affects the replicated state.
 
 use std::borrow::Borrow;
 
@@ -69,7 +69,8 @@ impl<K: Borrow<Key>> KeyRead for (K, ValuePart) {
 }
 
 impl TtlMap {
-    /// Returns the work of one pass over the value of a key, in bytes. Only a compressed string needs such a pass.
+    /// Returns the work of one pass over the value of a key, in bytes. Only a compressed string needs such a
+    /// pass.
     pub(crate) fn scan_bytes(&self, key: &Key) -> usize {
         let Some(found) = self.view().visible(KeyLocation::of(key)) else { return 0 };
         match found.collection() {
@@ -79,8 +80,8 @@ impl TtlMap {
         }
     }
 
-    /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the entry to
-    /// [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
+    /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the
+    /// entry to [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
     pub fn get_or_defer(&self, key: &Key, part: &ValuePart) -> Lookup {
         self.get_or_defer_at(KeyLocation::of(key), key, part)
     }
@@ -99,9 +100,10 @@ impl TtlMap {
         self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 
-    /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's position to `on_result`.
-    /// Stops when that returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the results exceed `bytes_max`, but
-    /// executes at least one. This is faster than single lookups because of prefetching.
+    /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's position
+    /// to `on_result`. Stops when that returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the
+    /// results exceed `bytes_max`, but executes at least one. This is faster than single lookups because of
+    /// prefetching.
     #[inline]
     pub fn get_many<R: KeyRead>(
         &self,
@@ -142,8 +144,8 @@ impl TtlMap {
         }
     }
 
-    /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if they are too few
-    /// or the map is too small for that to pay off.
+    /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if
+    /// they are too few or the map is too small for that to pay off.
     pub(super) fn locate<'k>(
         &self,
         keys: impl ExactSizeIterator<Item = Option<&'k Key>>,
@@ -192,7 +194,8 @@ impl Entry {
         if self.is_deferred() { Decoder::new(self.value.slice(1..)).value().ok() } else { None }
     }
 
-    /// Returns the reply to the command with which the entry was read, and executes the command if it was deferred.
+    /// Returns the reply to the command with which the entry was read, and executes the command if it was
+    /// deferred.
     ///
     /// # Errors
     /// If the reply is corrupt or at another node.
@@ -235,8 +238,8 @@ impl Entry {
         }
     }
 
-    /// Estimates the work of building a reply from the entry. A total above [`HEAVY_READ_BYTES`] is too much for the event
-    /// loop.
+    /// Estimates the work of building a reply from the entry. A total above [`HEAVY_READ_BYTES`] is too much
+    /// for the event loop.
     #[inline]
     pub fn work_bytes(&self) -> usize {
         match self.content {
@@ -246,8 +249,8 @@ impl Entry {
         }
     }
 
-    /// Returns the size of an entry from this node's own map, for limiting a batch of reads. The pages of a large
-    /// collection are shared with the map, so it has a fixed size.
+    /// Returns the size of an entry from this node's own map, for limiting a batch of reads. The pages of a
+    /// large collection are shared with the map, so it has a fixed size.
     #[inline]
     pub fn unshared_bytes(&self) -> usize {
         match &self.content {

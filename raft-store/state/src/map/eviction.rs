@@ -75,9 +75,9 @@ impl<'a> KeyView<'a> {
             .map(|(slot, found)| candidate(slot, &found))
     }
 
-    /// Iterates over eviction candidates from the expiry index, which finds the keys with a deadline however few they
-    /// are. Looks up all items if there are at most `probes`, and otherwise that many, which `random` selects.
-    /// Candidates may repeat.
+    /// Iterates over eviction candidates from the expiry index, which finds the keys with a deadline however
+    /// few they are. Looks up all items if there are at most `probes`, and otherwise that many, which
+    /// `random` selects. Candidates may repeat.
     pub fn expiring_candidates(
         self,
         probes: usize,
@@ -98,7 +98,8 @@ impl<'a> KeyView<'a> {
         })
     }
 
-    /// Iterates over the stored entries at a position, if the group owns its slot. There is rarely more than one.
+    /// Iterates over the stored entries at a position, if the group owns its slot. There is rarely more than
+    /// one.
     pub(super) fn entries_at(self, position: Position) -> impl Iterator<Item = FoundRecord<'a>> {
         let slot = self.keyspace.owns(position.slot).then_some(position.slot);
         let entries = self.keyspace.slots().entries(slot.into_iter(), position);

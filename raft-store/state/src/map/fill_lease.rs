@@ -21,7 +21,8 @@ pub(super) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
     }
     let lease = KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key };
     let lease = KeyLocation::from(lease);
-    // The removal has the lease's own version, because the same commit may then write a marker with a reserved one.
+    // The removal has the lease's own version, because the same commit may then write a marker with a
+    // reserved one.
     if let Some(version) = keyspace.find(lease).map(|found| found.record.stamp.version) {
         keyspace.install(lease, KeyWrite::Delete { version });
     }

@@ -1,8 +1,8 @@
 //! Flushing one namespace or all of them.
 //!
 //! If a slot contains nothing else, its table is detached and freed outside the map's lock
-//! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes one step per slot. Entries are removed
-//! individually only in slots that several namespaces share.
+//! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes one step per
+//! slot. Entries are removed individually only in slots that several namespaces share.
 
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;

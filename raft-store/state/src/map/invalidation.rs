@@ -261,16 +261,16 @@ fn covers_key(invalidation: &Invalidation, key: &Key, new_tags: Option<&Tags>, k
 pub struct InvalidatedKeys {
     /// The entries to remove.
     pub victims: Vec<Victim>,
-    /// The lowest token of the fill leases that remain. Later invalidations must be kept, because the tags of the value
-    /// are checked against them only when it is stored.
+    /// The lowest token of the fill leases that remain. Later invalidations must be kept, because the tags of
+    /// the value are checked against them only when it is stored.
     pub oldest_fill_token: Option<u64>,
     /// The position to resume from, if there are more entries.
     pub next: Option<Position>,
 }
 
 impl KeyView<'_> {
-    /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before group time
-    /// `leases_before_ms` count as invalidated too.
+    /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before
+    /// group time `leases_before_ms` count as invalidated too.
     pub fn invalidated_keys(&self, from: Position, limit: usize, leases_before_ms: u64) -> InvalidatedKeys {
         let mut found = InvalidatedKeys::default();
         let mut remaining = limit;

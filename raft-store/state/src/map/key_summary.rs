@@ -41,8 +41,9 @@ impl KeyView<'_> {
         Some(KeySummary::of(&found))
     }
 
-    /// Examines about `visits` entries from a position on, and returns the `count` largest client keys among those of
-    /// more than `bytes_min` bytes. Also returns the position from which to continue, or `None` at the end.
+    /// Examines about `visits` entries from a position on, and returns the `count` largest client keys among
+    /// those of more than `bytes_min` bytes. Also returns the position from which to continue, or `None` at
+    /// the end.
     pub fn largest_keys(
         &self,
         from: Position,

@@ -75,7 +75,8 @@ pub(crate) struct MapHeader {
     /// Group time: the largest leader time of all applied entries, ms.
     pub(crate) time_ms: u64,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep its
-    /// distance from group time constant unless the clock steps, so Unix times convert to group time and back exactly.
+    /// distance from group time constant unless the clock steps, so Unix times convert to group time and back
+    /// exactly.
     pub(crate) wall_ms: u64,
     /// The group's version counter, which mutations increment.
     pub(crate) version: u64,
@@ -317,7 +318,8 @@ impl Keyspace {
         head.epoch
     }
 
-    /// Makes a client's write visible, with all its side effects. Commands and write intents both take effect here.
+    /// Makes a client's write visible, with all its side effects. Commands and write intents both take effect
+    /// here.
     #[inline(always)]
     pub(super) fn install(&mut self, at: KeyLocation<'_>, write: KeyWrite<'_>) {
         revoke_fill_lease(self, at);
@@ -373,8 +375,8 @@ impl Keyspace {
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
-    /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it changed.
-    /// Neither dirty keys nor the change feed record these writes.
+    /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it
+    /// changed. Neither dirty keys nor the change feed record these writes.
     pub(super) fn write_slots<'a>(&mut self, write: impl FnOnce(&mut Slots) -> Vec<Vec<DeadlineChange<'a>>>) {
         for (at, before, after) in write(&mut self.slots).into_iter().flatten() {
             self.expiry_index.change(at, before, after);
@@ -484,8 +486,8 @@ impl Keyspace {
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
     }
 
-    /// Keeps the value of a key for [`Self::take_dropped`] if it is large. Call it before the key is removed, or written
-    /// with `replacement`.
+    /// Keeps the value of a key for [`Self::take_dropped`] if it is large. Call it before the key is removed,
+    /// or written with `replacement`.
     fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
         // The size of the slot saves most writes the lookup.
         let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
@@ -620,7 +622,8 @@ impl BulkLoad {
         Self(in_order.then(SlotsBuilder::default))
     }
 
-    /// Does the same as [`Keyspace::put`] for the next key. The entry may not be found before [`Self::finish`].
+    /// Does the same as [`Keyspace::put`] for the next key. The entry may not be found before
+    /// [`Self::finish`].
     pub(super) fn put(
         &mut self,
         keyspace: &mut Keyspace,

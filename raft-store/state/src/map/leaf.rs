@@ -310,8 +310,8 @@ impl Leaf {
             .map(|record| record.key)
     }
 
-    /// Returns the index of a new entry that cannot join this leaf, because it or the leaf's record needs a page to
-    /// itself.
+    /// Returns the index of a new entry that cannot join this leaf, because it or the leaf's record needs a
+    /// page to itself.
     pub(super) fn separate_index(&self, entry: &NewEntry<'_>) -> Option<usize> {
         if entry.record.len().max(self.page.len()) <= PAGE_BYTES_MAX {
             return None;
@@ -319,8 +319,8 @@ impl Leaf {
         self.page.find(entry.hash, entry.key).err()
     }
 
-    /// Stores an entry that has no [`Self::separate_index`]. Returns information about the entry that it replaced, if
-    /// any.
+    /// Stores an entry that has no [`Self::separate_index`]. Returns information about the entry that it
+    /// replaced, if any.
     pub(super) fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;

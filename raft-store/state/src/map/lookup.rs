@@ -44,8 +44,8 @@ impl<'a> KeyView<'a> {
         Some(self.visible(at).map_or(absent, |found| Condition::Version(found.record.stamp.version)))
     }
 
-    /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes effect only
-    /// with a further log entry. Until then, the key's state is out of date.
+    /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes
+    /// effect only with a further log entry. Until then, the key's state is out of date.
     pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let deadline = self.visible(key.into())?.deadline();
         let pending = deadline.filter(|&deadline| self.keyspace.time_ms() < deadline && deadline <= now_ms);

@@ -352,8 +352,8 @@ impl TtlMap {
         !self.txns.is_empty() || self.incoming.slots().is_some()
     }
 
-    /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`, and the incoming
-    /// migration and staged values that have stalled.
+    /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`, and the
+    /// incoming migration and staged values that have stalled.
     pub fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
         let mut overdue = self.txns.overdue(time_ms);
         overdue.extend(self.incoming.abandoned(self.time_ms()).map(OverdueTxn::AbandonedCopy));

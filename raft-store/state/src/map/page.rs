@@ -8,8 +8,8 @@
 //! sorted by (hash, key), so the tags are sorted too. A lookup binary-searches the tags, which touches only
 //! one or two cache lines, and then compares the few records with an equal tag.
 //!
-//! A record that is longer than [`PAGE_BYTES_MAX`] has a page to itself. With a very long key, its end does not fit
-//! into 16 bits, so it is stored modulo 2¹⁶ and the upper bits follow from the length of the page.
+//! A record that is longer than [`PAGE_BYTES_MAX`] has a page to itself. With a very long key, its end does
+//! not fit into 16 bits, so it is stored modulo 2¹⁶ and the upper bits follow from the length of the page.
 //!
 //! Spare bytes let a replaced record grow slightly without reallocating the page:
 //! - Every page has the bytes that the allocator rounds up to, which are free.

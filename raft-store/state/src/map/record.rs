@@ -37,7 +37,8 @@ pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024
 pub(super) const BESIDES_KEY_BYTES_MAX: usize =
     1 + 2 + 3 + 4 * 10 + 3 + CONTENT_TYPE_BYTES_MAX + 2 + TAGS_BYTES_MAX + 7 + INLINE_VALUE_BYTES_MAX;
 
-/// No machine has the memory for such a collection. The limit only keeps sums of corrupt lengths from overflowing.
+/// No machine has the memory for such a collection. The limit only keeps sums of corrupt lengths from
+/// overflowing.
 const COLLECTION_BYTES_MAX: usize = 1 << 48;
 
 const CONTENT_BITS: u8 = 0b0011;
@@ -323,8 +324,8 @@ fn varint_in(word: u64) -> Option<(u64, usize)> {
     Some((fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, len))
 }
 
-/// The bytes that are left to read. Every lookup decodes a record, and calls would double that cost, so the common steps
-/// are inlined.
+/// The bytes that are left to read. Every lookup decodes a record, and calls would double that cost, so the
+/// common steps are inlined.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {

@@ -6,8 +6,8 @@
 //! must stay in order. Databases redo their logs in the same way, page by page (Mohan et al., "ARIES", 1992).
 //!
 //! A run ends at any other command, and wherever an expired key must be removed. There are no runs while a
-//! fill lease exists, because a set would have to revoke it. The last entries are applied one by one, because their
-//! replies are not acknowledged yet and must be stored.
+//! fill lease exists, because a set would have to revoke it. The last entries are applied one by one, because
+//! their replies are not acknowledged yet and must be stored.
 
 use std::collections::BTreeMap;
 

@@ -152,8 +152,9 @@ impl Slots {
         }
     }
 
-    /// Splits the slots into `parts` partitions that can be modified independently; see [`Self::partition_of`].
-    /// Each starts with the overall totals, and [`Self::join`] sums up their differences.
+    /// Splits the slots into `parts` partitions that can be modified independently; see
+    /// [`Self::partition_of`]. Each starts with the overall totals, and [`Self::join`] sums up their
+    /// differences.
     pub(super) fn split(&mut self, parts: usize) -> Vec<Self> {
         let Self { pages, totals } = std::mem::take(self);
         if parts == 1 {

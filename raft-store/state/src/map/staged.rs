@@ -1,7 +1,8 @@
-//! Staged values: large values that arrive in chunks, and are invisible until one small command writes them to a key.
+//! Staged values: large values that arrive in chunks, and are invisible until one small command writes them
+//! to a key.
 //!
-//! They are replicated like the entries, so a transfer continues after a leader change. The sender aborts a transfer
-//! that fails. If it cannot, the leader does so after [`STAGED_VALUE_TTL_MS`] without progress.
+//! They are replicated like the entries, so a transfer continues after a leader change. The sender aborts a
+//! transfer that fails. If it cannot, the leader does so after [`STAGED_VALUE_TTL_MS`] without progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ struct StagedValue {
     since_ms: u64,
     /// The size of the key's value on which this one is based. They share their pages, so only growth counts.
     shared_bytes: usize,
-    /// The prepared transaction that writes the value. If that aborts, the next attempt needs the value again.
+    /// The prepared transaction that writes the value. If that aborts, the next attempt needs the value
+    /// again.
     prepared_by: Option<TxnId>,
     /// For an [imported](StageStart::Imported) value, its namespace and the quota in bytes.
     quota: Option<(NamespaceId, u64)>,
@@ -193,7 +195,8 @@ impl CopiedKey {
 }
 
 impl TtlMap {
-    /// Returns the usage that counts towards a namespace's quota: its entries, and the values that are being imported.
+    /// Returns the usage that counts towards a namespace's quota: its entries, and the values that are being
+    /// imported.
     pub fn quota_usage(&self, namespace: NamespaceId) -> Usage {
         let usage = self.keyspace.namespace_usage(namespace);
         Usage { bytes: usage.bytes + self.staged.imported_bytes(namespace), ..usage }
@@ -209,8 +212,8 @@ impl TtlMap {
         keys.iter().any(|copied| copied.staged_id().is_some())
     }
 
-    /// Calls `apply` with a copy of `keys` that contains the staged values which they name. Drops those values if
-    /// it succeeds.
+    /// Calls `apply` with a copy of `keys` that contains the staged values which they name. Drops those
+    /// values if it succeeds.
     pub(crate) fn with_staged(
         &mut self,
         keys: &[CopiedKey],

@@ -124,8 +124,8 @@ fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<Reply> {
     replies
 }
 
-/// Only a forged backup can label other bytes as text. An edit checks just the characters that it touches, so the label
-/// stays. The HTTP API sends such a value as base64.
+/// Only a forged backup can label other bytes as text. An edit checks just the characters that it touches, so
+/// the label stays. The HTTP API sends such a value as base64.
 #[test]
 fn edit_of_mislabelled_text_changes_only_its_range() {
     let mut map = TtlMap::owning_all();

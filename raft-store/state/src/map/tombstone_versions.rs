@@ -1,9 +1,9 @@
 //! Tombstone versions: for each slot, the highest version of any key removed from it.
 //!
-//! A client that finds a key absent remembers the group's revision `v`. Any later write gives the key a higher
-//! version, which is recorded here when the key is removed. The key was therefore absent throughout if it is
-//! absent now and its slot's tombstone version is at most `v`. Another key in the slot can make this check
-//! fail spuriously, but it never succeeds wrongly.
+//! A client that finds a key absent remembers the group's revision `v`. Any later write gives the key a
+//! higher version, which is recorded here when the key is removed. The key was therefore absent throughout if
+//! it is absent now and its slot's tombstone version is at most `v`. Another key in the slot can make this
+//! check fail spuriously, but it never succeeds wrongly.
 //!
 //! The version of a write intent may be below `v`, so its commit records its revision here.
 

@@ -53,7 +53,8 @@ fn mixed(number: u64) -> u64 {
 }
 
 impl Keyspace {
-    /// Returns the deadline that a key gets if it is written now. `current` is the stamp of its visible entry.
+    /// Returns the deadline that a key gets if it is written now. `current` is the stamp of its visible
+    /// entry.
     pub(crate) fn deadline(
         &self,
         at: KeyLocation<'_>,

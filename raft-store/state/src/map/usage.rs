@@ -164,7 +164,8 @@ pub(super) const DEADLINE_OVERHEAD_BYTES: u64 = 14;
 /// Memory of a large value beyond its own bytes: address, length and allocation. It is stored outside the
 /// page.
 pub(super) const LARGE_VALUE_OVERHEAD_BYTES: u64 = 64;
-/// Memory of a hash with field deadlines beyond its record and a copy of its key, in bytes: its item in the field index.
+/// Memory of a hash with field deadlines beyond its record and a copy of its key, in bytes: its item in the
+/// field index.
 pub(super) const FIELD_DEADLINE_OVERHEAD_BYTES: u64 = 96;
 /// Memory of a non-empty slot, in bytes: its table and the capacity for page pointers.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 200;

@@ -48,8 +48,8 @@ pub enum RdbItem {
     },
     /// The source code of a function library.
     Library(Bytes),
-    /// Data of a module that belongs to no key, such as the definition of a search index. Contains the name of
-    /// the module's type.
+    /// Data of a module that belongs to no key, such as the definition of a search index. Contains the name
+    /// of the module's type.
     ModuleData(String),
     /// The end of the RDB file.
     End,
@@ -131,7 +131,8 @@ impl RdbReader {
         self.retry_at_bytes = 0;
     }
 
-    /// Returns the number of bytes that have been decoded. After [`RdbItem::End`], this is the length of the dump.
+    /// Returns the number of bytes that have been decoded. After [`RdbItem::End`], this is the length of the
+    /// dump.
     pub fn offset(&self) -> u64 {
         self.offset
     }

@@ -1,5 +1,5 @@
-//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: the code of each library as an RDB file stores it, and the
-//! footer of a `DUMP` payload.
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: the code of each library as an RDB file stores it,
+//! and the footer of a `DUMP` payload.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, put_u64};

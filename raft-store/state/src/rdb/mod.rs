@@ -1,7 +1,7 @@
 //! The Redis RDB serialisation format, used by `DUMP`, `RESTORE` and RDB files.
 //!
-//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`] writes
-//! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
+//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`]
+//! writes the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
 //! Redis 7.4 for hashes with field deadlines). [`RdbWriter`] writes files with the same encodings.
 
 mod collections;
@@ -117,8 +117,8 @@ impl RdbValue {
         Self::load_within(dump, IMPORT_EXPANSION_MAX)
     }
 
-    /// Returns whether a payload decodes to more than [`RESTORE_EXPANSION_MAX`] times its size, and to more than `bytes`.
-    /// The work is limited to the larger of the two.
+    /// Returns whether a payload decodes to more than [`RESTORE_EXPANSION_MAX`] times its size, and to more
+    /// than `bytes`. The work is limited to the larger of the two.
     pub fn expands_beyond(dump: &Bytes, bytes: usize) -> bool {
         let Ok((value_type, is_valkey, mut input)) = open_payload(dump) else { return false };
         let stored_max = bytes.max(dump.len() * RESTORE_EXPANSION_MAX);
@@ -160,8 +160,8 @@ impl RdbValue {
             }
             _ => collections::read(value_type, input, budget)?,
         };
-        // The input is untrusted, so validate the collection's invariants. The items of a sorted set are costly to
-        // check, and are valid because they were built by insertion.
+        // The input is untrusted, so validate the collection's invariants. The items of a sorted set are
+        // costly to check, and are valid because they were built by insertion.
         if matches!(collection, Collection::SortedSet(_)) {
             collection.check_counts(0)?;
         } else {
@@ -170,7 +170,8 @@ impl RdbValue {
         Ok(Self::Collection(collection))
     }
 
-    /// Removes the fields of a hash that have expired at `now_ms`, in Unix time. Returns `None` if none is left.
+    /// Removes the fields of a hash that have expired at `now_ms`, in Unix time. Returns `None` if none is
+    /// left.
     pub fn without_expired_fields(mut self, now_ms: u64) -> Option<Self> {
         if let Self::Collection(Collection::Hash(hash)) = &mut self {
             hash.remove_expired(now_ms, usize::MAX);
@@ -296,8 +297,8 @@ struct DecodeBudget {
 }
 
 impl DecodeBudget {
-    /// Creates the budget for a value of `encoded_bytes`. It may reach the size of the largest string, or else
-    /// `expansion_max` times its encoded size.
+    /// Creates the budget for a value of `encoded_bytes`. It may reach the size of the largest string, or
+    /// else `expansion_max` times its encoded size.
     fn new(encoded_bytes: usize, expansion_max: usize) -> Self {
         let stored_max = encoded_bytes.saturating_mul(expansion_max).max(VALUE_BYTES_CEILING);
         Self { decompressed: 0, stored: 0, stored_max }

@@ -86,8 +86,8 @@ fn stream_ids(input: &mut Decoder) -> Skipped {
     each(input, |input| input.take(ID_BYTES).map(drop))
 }
 
-/// Skips the state with which `XADD IDMP` detects duplicates: two settings, the recent IDs of each producer, and
-/// two counters. Quorate lacks that option.
+/// Skips the state with which `XADD IDMP` detects duplicates: two settings, the recent IDs of each producer,
+/// and two counters. Quorate lacks that option.
 pub(super) fn stream_producers(input: &mut Decoder) -> Skipped {
     numbers(input, 2)?;
     each(input, |input| {

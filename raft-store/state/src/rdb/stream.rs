@@ -152,7 +152,8 @@ fn read_group(
     if delivered.is_empty() { Ok(()) } else { Err(INVALID) }
 }
 
-/// Reads the IDs of a consumer's pending entries, and takes their delivery times and counts out of `delivered`.
+/// Reads the IDs of a consumer's pending entries, and takes their delivery times and counts out of
+/// `delivered`.
 fn read_owned<'a>(
     consumer: &'a [u8],
     delivered: &mut BTreeMap<StreamId, (u64, u64)>,

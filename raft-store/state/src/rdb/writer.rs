@@ -22,7 +22,8 @@ pub enum RdbFormat {
 #[error("it is a hash with field TTLs, which the format of Redis 7.0 does not have")]
 pub struct FieldTtlUnsupported;
 
-/// Encodes an RDB file. Every method appends the next bytes of the file to `out`, which the caller may drain in between.
+/// Encodes an RDB file. Every method appends the next bytes of the file to `out`, which the caller may drain
+/// in between.
 #[derive(Debug)]
 pub struct RdbWriter {
     format: RdbFormat,
@@ -77,7 +78,8 @@ impl RdbWriter {
         Ok(())
     }
 
-    /// Ends the file. A server refuses a file without this end, so an interrupted export cannot pass for a complete one.
+    /// Ends the file. A server refuses a file without this end, so an interrupted export cannot pass for a
+    /// complete one.
     pub fn finish(self, out: &mut Vec<u8>) {
         out.push(opcode::END);
         put_u64(out, update_checksum(self.checksum, &[opcode::END]));

@@ -2,12 +2,13 @@
 //!
 //! The codec does not store or send chunks; the snapshot store adds compression and checksums. The first
 //! chunk is the header: group time, wall clock, version counter, owned slots, counts, and the versions of
-//! removed keys. The transactions, staged values and sessions follow, if there are any, and then the large values
-//! among them. The other chunks contain the entries as consecutive records with their values, ordered by slot, hash
-//! and key. The same map produces the same bytes on every replica.
+//! removed keys. The transactions, staged values and sessions follow, if there are any, and then the large
+//! values among them. The other chunks contain the entries as consecutive records with their values, ordered
+//! by slot, hash and key. The same map produces the same bytes on every replica.
 //!
-//! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. If a value is
-//! larger than that, its record ends the chunk, and the value follows in the [chunk format](crate::chunk):
+//! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. If a
+//! value is larger than that, its record ends the chunk, and the value follows in the [chunk
+//! format](crate::chunk):
 //!
 //! ```text
 //! record, record, …, record without its value
@@ -116,8 +117,9 @@ fn value_of(entry: &FoundRecord<'_>) -> Value {
     }
 }
 
-/// Checksums of the whole replicated state. They are equal for replicas that applied the same entries, whatever snapshots
-/// they were restored from. They detect corruption and bugs, but do not protect against an adversary.
+/// Checksums of the whole replicated state. They are equal for replicas that applied the same entries,
+/// whatever snapshots they were restored from. They detect corruption and bugs, but do not protect against an
+/// adversary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digests {
     /// The CRC-32 of everything but the entries.

@@ -55,7 +55,8 @@ impl RecordSequence {
     }
 }
 
-/// Decodes and validates the value that a record's chunk contains. The value of an exempt key is only decoded.
+/// Decodes and validates the value that a record's chunk contains. The value of an exempt key is only
+/// decoded.
 fn decode_value<'a>(
     record: &Record<'_>,
     value: &'a [u8],

@@ -250,8 +250,8 @@ async fn callers_wait_until_space_is_free() {
             tokio::task::yield_now().await;
         }
         log.save_vote(2, vec![1].into()).await.unwrap();
-        // An append also stalls until the next segment has been attempted. More votes meanwhile would use up the
-        // segment's reserve, and then wait for space too.
+        // An append also stalls until the next segment has been attempted. More votes meanwhile would use up
+        // the segment's reserve, and then wait for space too.
         let mut is_written = receiver.try_recv().is_ok();
         while !is_written && log.full().is_none() {
             tokio::task::yield_now().await;
@@ -290,7 +290,8 @@ async fn closing_a_full_log_reports_unwritten_operations() {
     assert_eq!(log.group_stats(1).entries, 1);
 }
 
-/// Returns a log that has stalled at its limit, with this many segments still free, and its acknowledged entries.
+/// Returns a log that has stalled at its limit, with this many segments still free, and its acknowledged
+/// entries.
 fn wal_at_its_limit(
     disk: &FaultyDisk,
     free_segments: usize,

@@ -64,7 +64,8 @@ pub struct Failure {
     pub detail: String,
     /// Whether the write may have been applied, if the command was a write.
     pub outcome: Option<Outcome>,
-    /// The number of keys that a bulk command had written before it failed, if any. It takes precedence over `outcome`.
+    /// The number of keys that a bulk command had written before it failed, if any. It takes precedence over
+    /// `outcome`.
     pub partial: Option<u64>,
     /// What the user can do about it.
     pub hint: Option<Hint>,

@@ -1,7 +1,7 @@
 //! Progress of long-running commands, on stderr: a bar on a terminal, and periodic lines otherwise.
 //!
-//! A command only updates counters. A separate thread reports them, so that reports continue while the command
-//! blocks on a file or waits for the cluster.
+//! A command only updates counters. A separate thread reports them, so that reports continue while the
+//! command blocks on a file or waits for the cluster.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

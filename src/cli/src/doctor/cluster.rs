@@ -264,7 +264,8 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     }
 }
 
-/// Reports the limits that an operator has put on the rebalancer. A pause is a problem once it prevents healing.
+/// Reports the limits that an operator has put on the rebalancer. A pause is a problem once it prevents
+/// healing.
 fn placement(cluster: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.rebalancing_paused {

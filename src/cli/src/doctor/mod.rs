@@ -1,8 +1,8 @@
 //! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
-//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`host_checks`]). It changes
-//! no data or setting, and writes only a temporary file in that directory. The exit code is 0 if all checks pass, and 1
-//! otherwise.
+//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`host_checks`]). It
+//! changes no data or setting, and writes only a temporary file in that directory. The exit code is 0 if all
+//! checks pass, and 1 otherwise.
 
 mod cluster;
 mod host_checks;

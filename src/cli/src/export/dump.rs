@@ -72,7 +72,8 @@ struct UnfinishedDump {
 }
 
 impl UnfinishedDump {
-    /// Writes a frame of the backup. Returns whether that was the last one, in which case the file is durable.
+    /// Writes a frame of the backup. Returns whether that was the last one, in which case the file is
+    /// durable.
     fn append(&mut self, frame: &[u8]) -> anyhow::Result<bool> {
         let mut out = Vec::new();
         let pushed = self.export.push(frame, &mut out);

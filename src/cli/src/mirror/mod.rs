@@ -1,4 +1,5 @@
-//! `quorate mirror`: continuously copies keys to another cluster, to Redis or to Kafka, until it is interrupted.
+//! `quorate mirror`: continuously copies keys to another cluster, to Redis or to Kafka, until it is
+//! interrupted.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,11 +47,12 @@ pub(crate) struct MirrorArgs {
     /// Mirror only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Namespace to mirror; it must exist in both clusters [default: `default`; for a Redis, the database in the URL
-    /// or all databases below 1024]
+    /// Namespace to mirror; it must exist in both clusters [default: `default`; for a Redis, the database in
+    /// the URL or all databases below 1024]
     #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     ns: Option<String>,
-    /// Accept a Redis that has data: overwrite its keys and function libraries, and delete those that the cluster lacks
+    /// Accept a Redis that has data: overwrite its keys and function libraries, and delete those that the
+    /// cluster lacks
     #[arg(long)]
     replace: bool,
     /// Address at which to serve Prometheus metrics (/metrics), such as 127.0.0.1:7079; not supported with

@@ -1,6 +1,7 @@
 //! The table that gives each directive of Redis 7.0 to 8.8 and Valkey 7.2 to 9.1 its outcome.
 //!
-//! A directive that restricts access is mapped or refused, and never unnecessary. An unknown one is refused, because it might.
+//! A directive that restricts access is mapped or refused, and never unnecessary. An unknown one is refused,
+//! because it might.
 
 /// What becomes of a directive.
 #[derive(Clone, Copy)]

@@ -1,8 +1,9 @@
 //! Redis's configuration: `redis.conf`, the flags of `redis-server`, and `quorate config from-redis`
 //! (`docs/design/backups-and-imports.md`).
 //!
-//! [`syntax`] reads the directives, [`directives`] has the outcome of each, and [`translation`] makes settings of them. These
-//! settings have the lowest precedence, so Quorate's own variables can add what Redis has no directive for.
+//! [`syntax`] reads the directives, [`directives`] has the outcome of each, and [`translation`] makes
+//! settings of them. These settings have the lowest precedence, so Quorate's own variables can add what Redis
+//! has no directive for.
 
 mod directives;
 #[cfg(test)]
@@ -23,7 +24,8 @@ pub(crate) use self::translation::Translation;
 use crate::config::{Sources, as_toml, invalid_config};
 use crate::{serve, version_and_docs};
 
-/// The variable with directives that precede all others. The image uses it to change a default, as Redis's image does.
+/// The variable with directives that precede all others. The image uses it to change a default, as Redis's
+/// image does.
 const DEFAULTS_VARIABLE: &str = "QUORATE_REDIS_DEFAULTS";
 
 const SERVER_HELP: &str = "\
@@ -36,7 +38,8 @@ see `quorate serve --help`. `quorate config from-redis` shows the settings that 
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FromRedisArgs {
-    /// The arguments of redis-server: a redis.conf, flags such as `--port 6380`, or both. Put `--` before a first flag
+    /// The arguments of redis-server: a redis.conf, flags such as `--port 6380`, or both. Put `--` before a
+    /// first flag
     #[arg(value_name = "ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
@@ -70,7 +73,8 @@ pub(crate) fn read(file: Option<&Path>, arguments: &[String]) -> Result<Translat
     translate().map_err(|detail| Failure::usage("Invalid Redis configuration", detail))
 }
 
-/// Prints the configuration file that is equivalent to the arguments of `redis-server`. It contains their passwords.
+/// Prints the configuration file that is equivalent to the arguments of `redis-server`. It contains their
+/// passwords.
 pub(crate) fn print_equivalent(args: &FromRedisArgs, mut output: Output) -> Result<(), Failure> {
     let translation = read(None, &args.arguments)?;
     load_with_origins(&translation.settings, None, |_| None, |_| None)

@@ -1,4 +1,5 @@
-//! Reads the directives of `redis.conf` and of the command line of `redis-server`, with Redis's rules for quoting.
+//! Reads the directives of `redis.conf` and of the command line of `redis-server`, with Redis's rules for
+//! quoting.
 //!
 //! No error quotes an argument, because it may be a password.
 
@@ -38,7 +39,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Reads the arguments of `redis-server`: a file, `-` for the standard input, and flags. Each is optional.
+    /// Reads the arguments of `redis-server`: a file, `-` for the standard input, and flags. Each is
+    /// optional.
     pub(super) fn read_command_line(&mut self, mut arguments: &[String]) -> Result<(), String> {
         if let [file, rest @ ..] = arguments
             && !file.starts_with('-')

@@ -23,22 +23,26 @@ pub(crate) struct RepairArgs {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// After the permanent loss of a quorum, describe this node's replicas in a file. Run this on every surviving node
+    /// After the permanent loss of a quorum, describe this node's replicas in a file. Run this on every
+    /// surviving node
     #[arg(long, group = "action", value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Recover the groups that have lost their quorum, given the reports of all surviving nodes. Run this on each of them
+    /// Recover the groups that have lost their quorum, given the reports of all surviving nodes. Run this on
+    /// each of them
     #[arg(long, group = "action", value_name = "REPORT", num_args = 1.., requires = "lost_nodes")]
     recover: Vec<PathBuf>,
     /// The nodes that can never start again, separated by commas
     #[arg(long, value_name = "IDS", value_delimiter = ',', requires = "recover")]
     lost_nodes: Vec<NodeId>,
-    /// Apply a group's log in memory and print each command first, to find the one that stops the node. Changes nothing
+    /// Apply a group's log in memory and print each command first, to find the one that stops the node.
+    /// Changes nothing
     #[arg(long, group = "action", value_name = "GROUP")]
     replay: Option<GroupId>,
     /// Skip a command that stops every replica. Run this on every node that has a replica of the group
     #[arg(long, group = "action", value_name = "GROUP:TERM:INDEX:POSITION")]
     skip_command: Option<CommandAddress>,
-    /// Remove a key whose invalid value stops every replica. Run this on every node that has a replica of the group
+    /// Remove a key whose invalid value stops every replica. Run this on every node that has a replica of the
+    /// group
     #[arg(long, group = "action", value_name = "GROUP:NAMESPACE:KEY")]
     remove_key: Option<KeyAddress>,
     /// Do not prompt for confirmation

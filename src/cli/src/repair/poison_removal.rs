@@ -1,4 +1,5 @@
-//! Finds and removes a command or a key that stops every replica. The procedure is in `docs/operations/runbook.md`.
+//! Finds and removes a command or a key that stops every replica. The procedure is in
+//! `docs/operations/runbook.md`.
 
 use quorate_base::GroupId;
 use quorate_cli_base::error::Failure;

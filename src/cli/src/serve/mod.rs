@@ -138,7 +138,8 @@ async fn serve(
             Some(hint) => anyhow!("{}; {hint}", failure.message()),
             None => anyhow!(failure.message()),
         })?;
-        // An import has freed as much memory as the node is about to allocate, but in the heap of another thread.
+        // An import has freed as much memory as the node is about to allocate, but in the heap of another
+        // thread.
         quorate_alloc::trim();
         starting.start(config, http).await
     };

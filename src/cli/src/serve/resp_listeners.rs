@@ -86,8 +86,8 @@ impl RespListeners {
         Ok(Self { bound, unix })
     }
 
-    /// Starts serving clients. Until the node has started, commands wait briefly and then get a `LOADING` error. At shutdown,
-    /// running commands have `grace_period` to finish.
+    /// Starts serving clients. Until the node has started, commands wait briefly and then get a `LOADING`
+    /// error. At shutdown, running commands have `grace_period` to finish.
     pub(super) fn serve(
         self,
         config: &Config,

@@ -1,5 +1,6 @@
-//! Graceful shutdown with a timeout, after a signal or Redis's `SHUTDOWN`. The node first fails `/readyz`, transfers its roles to other nodes, and keeps
-//! serving for `--shutdown-delay`. Then in-flight client requests finish, and the node closes the log.
+//! Graceful shutdown with a timeout, after a signal or Redis's `SHUTDOWN`. The node first fails `/readyz`,
+//! transfers its roles to other nodes, and keeps serving for `--shutdown-delay`. Then in-flight client
+//! requests finish, and the node closes the log.
 //!
 //! Shutdown ends within `--drain-timeout` after the delay, and reports any step that it did not complete.
 //! A second signal exits immediately. Afterwards, a hanging disk or span collector can delay the exit, but

@@ -48,7 +48,8 @@ pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>
     }
 }
 
-/// Warns about unencrypted listeners at each start, because the operator may have forgotten `--allow-insecure`.
+/// Warns about unencrypted listeners at each start, because the operator may have forgotten
+/// `--allow-insecure`.
 pub(super) fn warn_unencrypted(config: &Config) {
     if let Some(addresses) = addresses(&config.unencrypted_listeners()) {
         warn!(
@@ -58,7 +59,8 @@ pub(super) fn warn_unencrypted(config: &Config) {
     }
 }
 
-/// Warns if other machines can connect without a password. The cluster's users decide that, and not the configuration.
+/// Warns if other machines can connect without a password. The cluster's users decide that, and not the
+/// configuration.
 fn warn_without_password(node: &ClusterNode) {
     let config = node.config();
     let mut open = config.unauthenticated_listeners();

@@ -218,8 +218,8 @@ impl Put {
         Self { if_absent: true, ..self }
     }
 
-    /// Sets the key only if the caller still owns this lock, by sending its fencing token. Without [`Self::expires_in`], the key
-    /// keeps its TTL.
+    /// Sets the key only if the caller still owns this lock, by sending its fencing token. Without
+    /// [`Self::expires_in`], the key keeps its TTL.
     pub fn fenced_by(self, lock: &OwnedLock) -> Self {
         Self { fence: Some(lock.header()), ..self }
     }

@@ -187,8 +187,8 @@ impl Client {
     /// Sets a key.
     ///
     /// # Errors
-    /// As for [`Self::get`], and [`ClientError::is_version_mismatch`] if the condition did not hold. [`ClientError::outcome`]
-    /// says whether the write may have been applied.
+    /// As for [`Self::get`], and [`ClientError::is_version_mismatch`] if the condition did not hold.
+    /// [`ClientError::outcome`] says whether the write may have been applied.
     pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, ClientError> {
         let put = put.into();
         let mut request = self.request(Method::PUT, key.as_ref()).json(&put.body()?);

@@ -43,11 +43,12 @@ pub struct LockGuard {
 }
 
 impl Client {
-    /// Acquires a lock with a random owner, and waits up to `wait` for it. If this process stops renewing the lock, it
-    /// expires after `ttl`.
+    /// Acquires a lock with a random owner, and waits up to `wait` for it. If this process stops renewing the
+    /// lock, it expires after `ttl`.
     ///
     /// # Errors
-    /// [`LockError::Timeout`], or the error of the last request if the cache was unavailable until the end of the wait.
+    /// [`LockError::Timeout`], or the error of the last request if the cache was unavailable until the end of
+    /// the wait.
     pub async fn lock(&self, name: &str, ttl: Duration, wait: Duration) -> Result<LockGuard, LockError> {
         let owner = format!("{:032x}", random::bits128());
         let until = after(wait);
@@ -105,7 +106,8 @@ impl LockGuard {
         }
     }
 
-    /// Sets a key if the lock still has this fencing token. Without [`Put::expires_in`], the key keeps its TTL.
+    /// Sets a key if the lock still has this fencing token. Without [`Put::expires_in`], the key keeps its
+    /// TTL.
     ///
     /// # Errors
     /// [`LockError::Lost`] if it has not, and otherwise as for [`Client::put`].
@@ -122,7 +124,8 @@ impl LockGuard {
     /// Releases the lock. If the cache is unavailable, the lock expires instead.
     ///
     /// # Errors
-    /// [`LockError::Lost`] if the lock was lost before, so that the work may have overlapped with another owner's.
+    /// [`LockError::Lost`] if the lock was lost before, so that the work may have overlapped with another
+    /// owner's.
     pub async fn release(self) -> Result<(), LockError> {
         let was_lost = self.is_lost();
         let _ = self.stop.send(());

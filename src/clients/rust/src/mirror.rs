@@ -1,8 +1,9 @@
 //! Asynchronous mirroring of keys from a cluster to a [`MirrorDestination`].
 //!
-//! The mirror learns from the change feed which keys have changed, reads their current states, and delivers those.
-//! Another cluster merges states idempotently and in any order, so the mirror may crash at any time, and two mirrors
-//! may do the same work. For any other destination, the mirror delivers the states of each key in order.
+//! The mirror learns from the change feed which keys have changed, reads their current states, and delivers
+//! those. Another cluster merges states idempotently and in any order, so the mirror may crash at any time,
+//! and two mirrors may do the same work. For any other destination, the mirror delivers the states of each
+//! key in order.
 
 mod backlog;
 mod claims;
@@ -67,8 +68,8 @@ pub struct MirrorStats {
 }
 
 impl MirrorStats {
-    /// Returns the keys that could not be mirrored, each with the reason. The mirror keeps retrying them, and its lag
-    /// grows meanwhile.
+    /// Returns the keys that could not be mirrored, each with the reason. The mirror keeps retrying them, and
+    /// its lag grows meanwhile.
     pub fn failed_keys(&self) -> BTreeMap<Bytes, String> {
         self.failed.lock().clone()
     }
@@ -79,8 +80,8 @@ impl MirrorStats {
         Some(Duration::from_nanos(clock::boot_ns().saturating_sub(mirrored_ns)))
     }
 
-    /// Returns whether the destination has every change that the source's groups had applied at this boot clock time, in
-    /// ns. A cross-group transaction may be applied after it was acknowledged.
+    /// Returns whether the destination has every change that the source's groups had applied at this boot
+    /// clock time, in ns. A cross-group transaction may be applied after it was acknowledged.
     pub fn has_mirrored_until(&self, time_ns: u64) -> bool {
         self.mirrored_ns.load(Relaxed) >= time_ns
     }
@@ -157,7 +158,8 @@ impl<D: MirrorDestination> Mirror<D> {
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     ///
     /// # Errors
-    /// If either side rejects a request with a permanent error, unless that concerns only [some keys](MirrorStats::failed_keys).
+    /// If either side rejects a request with a permanent error, unless that concerns only [some
+    /// keys](MirrorStats::failed_keys).
     pub async fn run(&self) -> Result<(), D::Error> {
         // The cursor that an earlier run left there may be past keys whose transfer it did not finish.
         *self.backlog.lock() = Backlog::default();
@@ -170,7 +172,8 @@ impl<D: MirrorDestination> Mirror<D> {
         let mut in_sync = after.is_some();
         let options = WatchOptions { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
         let mut changes = self.from.changes(options);
-        // A stream without a cursor would skip changes when it reconnects, so the copy waits for the first event.
+        // A stream without a cursor would skip changes when it reconnects, so the copy waits for the first
+        // event.
         while changes.cursor().is_none() {
             match self.mirror_next_batch(&mut changes).await {
                 Err(error) if error.scope() == MirrorErrorScope::Temporary => sleep(RETRY_PAUSE).await,
@@ -191,12 +194,14 @@ impl<D: MirrorDestination> Mirror<D> {
         }
     }
 
-    /// Mirrors changes after a full copy that ended at `copied_ns`. Returns `false` when another one is needed.
+    /// Mirrors changes after a full copy that ended at `copied_ns`. Returns `false` when another one is
+    /// needed.
     async fn follow(&self, changes: &mut ChangeStream, copied_ns: u64) -> Result<bool, D::Error> {
         while self.mirror_next_batch(changes).await? {
             let mut backlog = self.backlog.lock();
             backlog.cursor = changes.cursor().map(str::to_owned);
-            // The copy leaves a key that was created meanwhile to its event, so earlier progress proves nothing.
+            // The copy leaves a key that was created meanwhile to its event, so earlier progress proves
+            // nothing.
             backlog.caught_up_ns = changes.caught_up_ns().filter(|caught_up_ns| *caught_up_ns >= copied_ns);
             self.backlog_changed.notify_one();
         }
@@ -238,21 +243,23 @@ impl<D: MirrorDestination> Mirror<D> {
 
     /// Copies all keys of the source, then removes those that exist only at the destination.
     async fn copy(&self) -> Result<(), D::Error> {
-        // A transfer in flight may have read its key before a flush, and write it after the destination was listed.
+        // A transfer in flight may have read its key before a flush, and write it after the destination was
+        // listed.
         self.defer(self.claims.keys());
         self.each_page(false).await?;
         self.each_page(true).await
     }
 
-    /// Mirrors the state of every key of the source. With `only_removed`, mirrors the removals among the keys of the
-    /// destination instead.
+    /// Mirrors the state of every key of the source. With `only_removed`, mirrors the removals among the keys
+    /// of the destination instead.
     async fn each_page(&self, only_removed: bool) -> Result<(), D::Error> {
         let mut in_flight = FuturesUnordered::new();
         let mut cursor = None;
         loop {
             let page = {
                 let mut page = std::pin::pin!(retry_temporary(|| self.page(cursor.as_deref(), only_removed)));
-                // The pages in flight must keep running, because one of them may be using the destination's connection.
+                // The pages in flight must keep running, because one of them may be using the destination's
+                // connection.
                 loop {
                     tokio::select! {
                         page = &mut page => break page?,
@@ -296,8 +303,8 @@ impl<D: MirrorDestination> Mirror<D> {
         }
     }
 
-    /// Reads the states of these keys from the source and merges them into the destination, or adds them to the backlog
-    /// if their values are large. After an error, `keys` contains those that are not done.
+    /// Reads the states of these keys from the source and merges them into the destination, or adds them to
+    /// the backlog if their values are large. After an error, `keys` contains those that are not done.
     async fn merge_keys(&self, keys: &mut KeyBatch, only_removed: bool) -> Result<(), D::Error> {
         let mut count_max = keys.len();
         while !keys.is_empty() {

@@ -25,7 +25,8 @@ use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, Res
 
 /// The header with a key that is empty or too long for the path, in base64.
 const KEY: HeaderName = HeaderName::from_static("x-quorate-key");
-/// The longest key that is sent in the path. A URL has at most 64 KiB, and percent-encoding may triple the key.
+/// The longest key that is sent in the path. A URL has at most 64 KiB, and percent-encoding may triple the
+/// key.
 const PATH_KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest request timeout that a node accepts.
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the stream resumes from its
-//! cursor on the next node.
+//! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the
+//! stream resumes from its cursor on the next node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,8 @@ const CLOCK_DRIFT_PARTS: u64 = 100;
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The timeout for reading a value that was too large for its event.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often reading such a value may end without a complete response before its event is delivered without it.
+/// How often reading such a value may end without a complete response before its event is delivered without
+/// it.
 const FETCH_FAILURES_MAX: usize = 3;
 /// The most keys for which a stream remembers that it has read a version ahead of its events.
 const KEYS_AHEAD_MAX: usize = 1024;
@@ -149,7 +150,8 @@ pub struct ChangeStream {
     caught_up_ns: Option<u64>,
     /// The next event, if its large value must still be read. The cursor is before it.
     unfetched: Option<RawEvent>,
-    /// The versions of large values that were newer than their event. Earlier events of these keys need no read.
+    /// The versions of large values that were newer than their event. Earlier events of these keys need no
+    /// read.
     ahead: BTreeMap<Bytes, u64>,
 }
 
@@ -248,8 +250,8 @@ impl ChangeStream {
         Some(event)
     }
 
-    /// Gives an event the data that it would have had with a small value. Leaves it unchanged if the value cannot be
-    /// read over HTTP.
+    /// Gives an event the data that it would have had with a small value. Leaves it unchanged if the value
+    /// cannot be read over HTTP.
     async fn fetch_value(&mut self, event: &mut RawEvent) -> Result<(), ClientError> {
         let ReceivedChange { version, time_ms, .. } = event.parse()?;
         let key = event.key()?;

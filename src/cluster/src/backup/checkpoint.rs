@@ -25,16 +25,17 @@ pub(crate) struct CheckpointInfo {
     pub(crate) keys: u64,
 }
 
-/// The cursor of a page: its start position and the last slot to include. It must not be repeated, because it advances the
-/// position in a large value.
+/// The cursor of a page: its start position and the last slot to include. It must not be repeated, because it
+/// advances the position in a large value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PageRequest {
     pub(crate) from: Position,
     pub(crate) last: Slot,
 }
 
-/// Returns the view whose pieces are the pages of a map. `hot` has the recently read keys, if they are tracked.
-/// `base_versions` has, for each slot range, the version up to which the base backup already contains the entries.
+/// Returns the view whose pieces are the pages of a map. `hot` has the recently read keys, if they are
+/// tracked. `base_versions` has, for each slot range, the version up to which the base backup already
+/// contains the entries.
 pub(super) fn view(
     group: GroupId,
     map: TtlMap,

@@ -1,4 +1,5 @@
-//! The consistent cut of a backup: an index in each group's log, and the transactions that had committed there.
+//! The consistent cut of a backup: an index in each group's log, and the transactions that had committed
+//! there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,8 @@ impl PausedGroup {
 
 impl GroupCut {
     /// Returns the part of `group`, which is one of `all`. A transaction counts as committed if all its
-    /// participants have prepared; the caller checks the [`unconfirmed_commits`]. One without participants is only a lock.
+    /// participants have prepared; the caller checks the [`unconfirmed_commits`]. One without participants is
+    /// only a lock.
     pub(super) fn of(group: GroupId, all: &BTreeMap<GroupId, PausedGroup>) -> Self {
         let own = &all[&group];
         let mut committed = BTreeSet::new();
@@ -79,7 +81,8 @@ impl GroupCut {
     }
 }
 
-/// Returns the transactions that the cut includes although no group has committed them yet, with their participants.
+/// Returns the transactions that the cut includes although no group has committed them yet, with their
+/// participants.
 pub(super) fn unconfirmed_commits(all: &BTreeMap<GroupId, PausedGroup>) -> BTreeMap<TxnId, Vec<GroupId>> {
     let mut unconfirmed = BTreeMap::new();
     for (&group, own) in all {

@@ -1,9 +1,10 @@
 //! Streams a consistent, point-in-time backup of the whole cluster.
 //!
 //! 1. **Pause.** Each group's leader pauses its log, and reports its index and its unfinished transactions.
-//! 2. **Checkpoint.** Each leader keeps a frozen view of its map, which is cheap because maps are copy-on-write,
-//!    and resumes. If no log has grown, all groups had these states at one moment between the two steps.
-//!    Otherwise both steps are repeated. This check alone guarantees consistency; the pause lets it pass.
+//! 2. **Checkpoint.** Each leader keeps a frozen view of its map, which is cheap because maps are
+//!    copy-on-write, and resumes. If no log has grown, all groups had these states at one moment between the
+//!    two steps. Otherwise both steps are repeated. This check alone guarantees consistency; the pause lets
+//!    it pass.
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
 mod checkpoint;
@@ -138,7 +139,8 @@ impl Backups {
         let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
-        // The number of a deleted namespace may belong to another namespace in the cluster that restores this.
+        // The number of a deleted namespace may belong to another namespace in the cluster that restores
+        // this.
         let numbered =
             metadata.settings.keys().filter(|id| **id < NUMBERED_NAMESPACES).map(|id| (*id, id.to_string()));
         let namespaces = numbered.chain(named).map(|(id, name)| {
@@ -227,8 +229,8 @@ impl Backups {
             view.is_bulk = true;
             Ok::<_, Error>(Some(((group, info), (group, view))))
         });
-        // Until a resolver has queried the participants, the coordinator can still abort. The queries wait for the end
-        // of the pause, so that they precede the deletion of the commit records.
+        // Until a resolver has queried the participants, the coordinator can still abort. The queries wait
+        // for the end of the pause, so that they precede the deletion of the commit records.
         let unconfirmed = cut::unconfirmed_commits(&paused);
         let mut queries = Vec::new();
         for (&id, participants) in &unconfirmed {
@@ -264,7 +266,8 @@ impl Backups {
         Ok(replica)
     }
 
-    /// Checkpoints a group that this node leads, and resumes its log. Returns `None` if it is no longer at `cut`.
+    /// Checkpoints a group that this node leads, and resumes its log. Returns `None` if it is no longer at
+    /// `cut`.
     pub(crate) async fn checkpoint_local(
         &self,
         group: GroupId,
@@ -363,8 +366,8 @@ impl ClusterCheckpoint {
         next == SLOTS
     }
 
-    /// Reads an empty range of slots from the checkpoints of the other groups, so that they do not expire while a large
-    /// group is being read. A failure shows when their own pages are read.
+    /// Reads an empty range of slots from the checkpoints of the other groups, so that they do not expire
+    /// while a large group is being read. A failure shows when their own pages are read.
     async fn keep_others_alive(&self, current: GroupId) {
         let mut requests = Vec::new();
         for (&group, view) in &self.views {

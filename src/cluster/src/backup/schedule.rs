@@ -96,8 +96,8 @@ impl Backups {
         Ok(())
     }
 
-    /// Records the result of an attempt, unless the destination has changed since. `taken_ms` is the start time
-    /// of the backup, if it was written.
+    /// Records the result of an attempt, unless the destination has changed since. `taken_ms` is the start
+    /// time of the backup, if it was written.
     async fn record_attempt(
         &self,
         schedule: &BackupSchedule,

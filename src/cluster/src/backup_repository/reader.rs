@@ -117,8 +117,8 @@ impl OpenBackup {
 }
 
 impl BackupStorage {
-    /// Returns the full backup on which the next increment of a cluster can be based: the newest of `all`, if it was taken after
-    /// `after_ms`. Reads all its checksums, because an increment is useless without it.
+    /// Returns the full backup on which the next increment of a cluster can be based: the newest of `all`, if
+    /// it was taken after `after_ms`. Reads all its checksums, because an increment is useless without it.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.
@@ -189,9 +189,9 @@ impl BackupKeys {
         Ok(Some(self.found.drain(..).collect()))
     }
 
-    /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
-    /// Calls `observe` with each batch of keys and the number of bytes read so far. Large values are not
-    /// kept, so their keys have empty strings.
+    /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the
+    /// number of keys. Calls `observe` with each batch of keys and the number of bytes read so far. Large
+    /// values are not kept, so their keys have empty strings.
     ///
     /// # Errors
     /// If the backup is damaged, or a value is invalid.

@@ -69,8 +69,8 @@ impl BackupStorage {
     /// Opens the storage at `address`: `s3://BUCKET/PATH`, or a directory.
     ///
     /// # Errors
-    /// If `address` is a URL with another scheme, this binary was built without S3 support, or the environment
-    /// lacks the S3 configuration.
+    /// If `address` is a URL with another scheme, this binary was built without S3 support, or the
+    /// environment lacks the S3 configuration.
     pub fn new(address: &str) -> BackupResult<Self> {
         if has_credentials(address) {
             return Err(BackupStorageError::Storage(format!(
@@ -111,8 +111,8 @@ impl BackupStorage {
         Ok(backups)
     }
 
-    /// Returns all backups, oldest first, and the files with a damaged header, sorted by name. Unfinished backups and
-    /// files with another extension are skipped.
+    /// Returns all backups, oldest first, and the files with a damaged header, sorted by name. Unfinished
+    /// backups and files with another extension are skipped.
     ///
     /// # Errors
     /// If the storage cannot be read.

@@ -1,7 +1,7 @@
 //! Polls all nodes for the groups that they lead (`docs/design/recovery.md`).
 //!
-//! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this node can
-//! serve anything, and whether another node would do better.
+//! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this
+//! node can serve anything, and whether another node would do better.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,8 +65,8 @@ impl Availability {
         }
     }
 
-    /// Returns whether this node has been able to serve none of the data groups for the request timeout. A shorter
-    /// outage does not count, because requests wait for its end.
+    /// Returns whether this node has been able to serve none of the data groups for the request timeout. A
+    /// shorter outage does not count, because requests wait for its end.
     pub(crate) fn is_unavailable(&self) -> bool {
         let unavailable_for = self.latest.lock().unavailable_for;
         // The second condition ends the state as soon as requests succeed again, before the next poll.

@@ -1,7 +1,8 @@
-//! The consistency check, as in etcd and CockroachDB: a log entry makes every replica of a group hash its state, and one node
-//! compares the digests (`docs/design/recovery.md`).
+//! The consistency check, as in etcd and CockroachDB: a log entry makes every replica of a group hash its
+//! state, and one node compares the digests (`docs/design/recovery.md`).
 //!
-//! Groups are checked one after the other, so the cluster hashes one map at a time. The results are in the cluster metadata.
+//! Groups are checked one after the other, so the cluster hashes one map at a time. The results are in the
+//! cluster metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +49,8 @@ struct Comparison {
 }
 
 impl ConsistencyChecks {
-    /// Starts a check of all groups, or returns the one that is running. The cluster's status has the result when it is done.
+    /// Starts a check of all groups, or returns the one that is running. The cluster's status has the result
+    /// when it is done.
     pub async fn start(self: &Arc<Self>) -> Result<Operation> {
         let new = self.operations.create(OPERATION_KIND, None, None);
         let recorded = self.node.metadata_store().update(|metadata| {
@@ -176,7 +178,8 @@ fn compare(group: GroupId, index: u64, digests: &BTreeMap<NodeId, Digests>) -> O
     Some(Mismatch { group, index, nodes, slot_count, slots })
 }
 
-/// Records the results of a check. A mismatch stays until its replicas have been compared again, or have left the group.
+/// Records the results of a check. A mismatch stays until its replicas have been compared again, or have left
+/// the group.
 fn record(view: &mut ConsistencyView, results: &BTreeMap<GroupId, Result<Comparison>>, now_ms: u64) {
     view.incomplete.clear();
     for (&group, result) in results {

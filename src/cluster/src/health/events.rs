@@ -1,8 +1,10 @@
-//! The recent events of the cluster: elections, membership, health, repairs and settings. Each node logs them.
+//! The recent events of the cluster: elections, membership, health, repairs and settings. Each node logs
+//! them.
 //!
-//! A node periodically lists the facts that it knows, such as "node 2 is unreachable". A fact that begins or ends is an event. Many
-//! nodes know the same fact, so each has one reporter, which sends the event to all. Events are kept in memory, and a starting node
-//! copies them from its peers. They are therefore recorded even without a quorum, and lost when all nodes stop.
+//! A node periodically lists the facts that it knows, such as "node 2 is unreachable". A fact that begins or
+//! ends is an event. Many nodes know the same fact, so each has one reporter, which sends the event to all.
+//! Events are kept in memory, and a starting node copies them from its peers. They are therefore recorded
+//! even without a quorum, and lost when all nodes stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,7 +133,8 @@ impl Events {
         }
     }
 
-    /// Background task that reports each change of a health verdict, while this is the running node with the lowest id.
+    /// Background task that reports each change of a health verdict, while this is the running node with the
+    /// lowest id.
     pub(crate) async fn report_verdicts(self: Arc<Self>, status: Arc<Status>) {
         loop {
             sleep(VERDICT_INTERVAL).await;
@@ -149,8 +152,8 @@ impl Events {
         }
     }
 
-    /// Returns the event for a verdict, unless the last one about its subject says the same. That one may come from an
-    /// earlier reporter.
+    /// Returns the event for a verdict, unless the last one about its subject says the same. That one may
+    /// come from an earlier reporter.
     fn new_verdict(&self, subject: &str, state: HealthState, reason: &str) -> Option<Event> {
         let kept = self.kept.lock();
         let last = kept.iter().rfind(|event| event.kind == "health" && event.text.starts_with(subject));
@@ -167,7 +170,8 @@ impl Events {
         })
     }
 
-    /// Returns the events that this node must report. Without earlier facts, those that other nodes know too are no news.
+    /// Returns the events that this node must report. Without earlier facts, those that other nodes know too
+    /// are no news.
     fn changes(&self, before: Option<Facts>, now: &mut Facts, metadata: &ClusterMetadata) -> Vec<Event> {
         let is_first = before.is_none();
         let mut before = before.unwrap_or_default().0;

@@ -25,7 +25,8 @@ pub(super) fn groups(led: &[GroupView], scrape: &mut Scrape) {
     scrape.gauge("quorate_group_placed_manually", help).by("group", manual);
 }
 
-/// Reports the replicas that catch up with this node, and the slot migration among the operations that it runs.
+/// Reports the replicas that catch up with this node, and the slot migration among the operations that it
+/// runs.
 pub(super) fn transfers<'a>(
     led: &[GroupView],
     operations: impl Iterator<Item = &'a Operation>,

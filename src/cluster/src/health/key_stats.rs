@@ -1,7 +1,7 @@
 //! Cluster-wide statistics of keys: hot keys, big keys, and the accesses to one key.
 //!
-//! Any replica serves reads, so accesses are summed over the nodes. Big keys are found by a scan of each group, one
-//! short step at a time. The results are diagnostics, and are not linearizable.
+//! Any replica serves reads, so accesses are summed over the nodes. Big keys are found by a scan of each
+//! group, one short step at a time. The results are diagnostics, and are not linearizable.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -70,7 +70,8 @@ impl KeyReports {
         Ok(KeyReport { keys: keys.collect(), complete })
     }
 
-    /// Returns the `limit` keys that use the most memory. Shortly before the deadline, returns those found so far.
+    /// Returns the `limit` keys that use the most memory. Shortly before the deadline, returns those found so
+    /// far.
     pub async fn big_keys(&self, limit: usize, deadline: Instant) -> Result<KeyReport> {
         let deadline =
             deadline - deadline.saturating_duration_since(Instant::now()) / BIG_KEYS_RESPONSE_DIVISOR;
@@ -110,7 +111,8 @@ impl KeyReports {
         false
     }
 
-    /// Returns the recent accesses to a key, summed over its reachable replicas, or `None` if they know of none.
+    /// Returns the recent accesses to a key, summed over its reachable replicas, or `None` if they know of
+    /// none.
     pub async fn accesses(&self, key: &Key) -> Result<Option<KeyAccesses>> {
         let metadata = self.requests.router.require_metadata()?;
         let group = self.requests.router.group_of(key.slot())?;

@@ -84,8 +84,8 @@ impl MetricsHistory {
         }
     }
 
-    /// Counts the keys of each replica, and those removed since `totals`, which it updates. The totals of a replica that is behind
-    /// jump when it catches up, so they are not used.
+    /// Counts the keys of each replica, and those removed since `totals`, which it updates. The totals of a
+    /// replica that is behind jump when it catches up, so they are not used.
     fn count_keys(&self, totals: &mut BTreeMap<GroupId, [u64; 2]>) -> Vec<(GroupId, bool, KeyCounts)> {
         let before = std::mem::take(totals);
         let mut replicas = Vec::new();
@@ -125,7 +125,8 @@ impl MetricsHistory {
         self.periods.lock().missing_from(known)
     }
 
-    /// Returns the last hour of history of one node, or summed over all nodes, including those that are down now.
+    /// Returns the last hour of history of one node, or summed over all nodes, including those that are down
+    /// now.
     pub fn last_hour(&self, node: Option<NodeId>) -> Result<HistoryView> {
         let metadata = self.requests.router.require_metadata()?;
         if let Some(unknown) = node.filter(|node| !metadata.nodes.contains_key(node)) {
@@ -155,8 +156,8 @@ impl MetricsHistory {
 
 /// Waits until a period ends, and returns that time in ms.
 ///
-/// Periods are aligned to the wall clock so that they end simultaneously on all nodes. The wait lasts at least
-/// half a period, so that a small backward clock step cannot end the same period twice.
+/// Periods are aligned to the wall clock so that they end simultaneously on all nodes. The wait lasts at
+/// least half a period, so that a small backward clock step cannot end the same period twice.
 async fn end_of_period() -> u64 {
     let half_ms = PERIOD_MS / 2;
     let left_ms = PERIOD_MS + half_ms - (wall_ms() + half_ms) % PERIOD_MS;
@@ -207,8 +208,8 @@ impl Periods {
         ranges.collect()
     }
 
-    /// Returns up to [`HISTORY_PERIODS`] periods outside the known ranges. Those next to a range come first, so
-    /// that a truncated response leaves no gap.
+    /// Returns up to [`HISTORY_PERIODS`] periods outside the known ranges. Those next to a range come first,
+    /// so that a truncated response leaves no gap.
     fn missing_from(&self, known: &KnownPeriods) -> Vec<NodePeriod> {
         let missing = self.nodes.iter().flat_map(|(node, periods)| {
             let (first_ms, last_ms) = known.get(node).copied().unwrap_or_default();

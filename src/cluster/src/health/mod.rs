@@ -1,4 +1,5 @@
-//! What operators see of the cluster: its status, availability, consistency and events, the use of its resources, and statistics of keys.
+//! What operators see of the cluster: its status, availability, consistency and events, the use of its
+//! resources, and statistics of keys.
 
 pub(crate) mod availability;
 pub(crate) mod consistency;

@@ -47,8 +47,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Background task that polls the disk state and memory limit of the other nodes. A node that leads no group needs
-    /// them too, because it refuses the values that are too large for a replica.
+    /// Background task that polls the disk state and memory limit of the other nodes. A node that leads no
+    /// group needs them too, because it refuses the values that are too large for a replica.
     pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
         loop {
             let peers =
@@ -71,8 +71,8 @@ impl NodeMonitor {
 
     /// While this node's disk is full, transfers each group it leads to a healthy voter with free space, so
     /// that writes are accepted again. Skips groups in which most voters' disks are full, since a transfer
-    /// would not help. After `DISK_FULL_TRANSFERS_MAX` failures it stops trying for a group, until another node
-    /// has led it or this disk has had free space again.
+    /// would not help. After `DISK_FULL_TRANSFERS_MAX` failures it stops trying for a group, until another
+    /// node has led it or this disk has had free space again.
     pub(crate) async fn transfer_leaders_if_disk_full(&self) {
         let disk = &self.storage.disk;
         let full = disk.state().full.is_some();
@@ -105,7 +105,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
+    /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its
+    /// links.
     pub(crate) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
         if self.stays_impaired(transferee, &self.storage.replica(group)?.status().voters()).await {
             let detail = format!(
@@ -126,8 +127,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that has just
-    /// started or joined have not been probed yet.
+    /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that
+    /// has just started or joined have not been probed yet.
     async fn stays_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let deadline = Instant::now() + LINK_BROKEN_AFTER;
         while voters.contains(&node) && self.storage.transport.connectivity().is_impaired(node, voters) {

@@ -237,7 +237,8 @@ impl Status {
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
         let nodes = nodes?;
         let mut groups = groups?;
-        // A leader notices a failure only after some heartbeats, but a script asks about the next node at once.
+        // A leader notices a failure only after some heartbeats, but a script asks about the next node at
+        // once.
         let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
         for view in &mut groups {
             for replica in view.replicas.iter_mut() {
@@ -291,8 +292,9 @@ impl Status {
         ReadyView { ready, checks }
     }
 
-    /// Explains which replicas this node must still take over: those of its predecessor, which lost its volume, or any that the
-    /// groups lack when it joins. Until then a rolling update must not restart another node.
+    /// Explains which replicas this node must still take over: those of its predecessor, which lost its
+    /// volume, or any that the groups lack when it joins. Until then a rolling update must not restart
+    /// another node.
     fn awaited_replicas(&self, metadata: &ClusterMetadata) -> Option<String> {
         let me = self.storage.id;
         let Some(own) = metadata.nodes.get(&me) else {
@@ -301,7 +303,8 @@ impl Status {
         let is_predecessor = |node: &NodeId| {
             *node != me && metadata.nodes.get(node).is_some_and(|other| other.peer == own.peer)
         };
-        // The predecessor stays in the metadata until the repair has ended, so this also holds after a restart.
+        // The predecessor stays in the metadata until the repair has ended, so this also holds after a
+        // restart.
         let has_predecessor = metadata.replaced.iter().any(is_predecessor);
         if !(has_predecessor || self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
             return None;
@@ -345,21 +348,22 @@ impl Status {
         }
     }
 
-    /// Returns whether the other nodes lack a leader of this group too, so that clients gain nothing by avoiding this one.
+    /// Returns whether the other nodes lack a leader of this group too, so that clients gain nothing by
+    /// avoiding this one.
     fn is_shared_outage(&self, group: GroupId) -> bool {
         if self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some()) {
             false
         } else if self.has_served.load(Ordering::Relaxed) {
             !self.availability.misses_leader_of(group)
         } else {
-            // A starting node may not have reached its peers yet. Without the meta group, it does not even know
-            // whether it still belongs to the cluster.
+            // A starting node may not have reached its peers yet. Without the meta group, it does not even
+            // know whether it still belongs to the cluster.
             group != META_GROUP && self.requests.router.is_down(group)
         }
     }
 
-    /// Returns whether clients should use this node, with the result of each check. A failure that the other nodes
-    /// share does not count while this one can serve some keys.
+    /// Returns whether clients should use this node, with the result of each check. A failure that the other
+    /// nodes share does not count while this one can serve some keys.
     pub fn serving(&self) -> ReadyView {
         let all = self.storage.replicas.all();
         let serves_any_group = self.availability.serves_any_group();
@@ -449,8 +453,9 @@ impl Status {
         self.group_view(group, digest).await
     }
 
-    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
-    /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
+    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and
+    /// may be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready`
+    /// outside a cluster.
     pub fn topology(&self) -> Result<Topology> {
         let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata

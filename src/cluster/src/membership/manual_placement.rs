@@ -1,9 +1,9 @@
 //! Manual placement: the record that an operator has chosen a group's voters.
 //!
 //! The record is in the cluster metadata and the voters are in the group's own log, so the two cannot change
-//! atomically. The record is therefore written first, with the lower of the old and the new number of voters. The
-//! rebalancer adds voters only below that number, and removes no working voter of such a group. Wherever the leader
-//! fails, the rebalancer neither undoes the change nor completes it with another node.
+//! atomically. The record is therefore written first, with the lower of the old and the new number of voters.
+//! The rebalancer adds voters only below that number, and removes no working voter of such a group. Wherever
+//! the leader fails, the rebalancer neither undoes the change nor completes it with another node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use super::{Membership, change_error};
 use crate::admin_requests::{ChangeOrigin, GroupChange};
 use quorate_node::limits::METADATA_APPLY_TIMEOUT;
 
-/// An operator's running change of the voters, with the group's [`ClusterMetadata::manual_voters`] at each stage.
+/// An operator's running change of the voters, with the group's [`ClusterMetadata::manual_voters`] at each
+/// stage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ManualChange {
     group: GroupId,
@@ -29,8 +30,8 @@ pub(super) struct ManualChange {
 }
 
 impl ManualChange {
-    /// Marks the group as manually placed if an operator changes its `voters`. Fails if the rebalancer has planned
-    /// the change for another placement.
+    /// Marks the group as manually placed if an operator changes its `voters`. Fails if the rebalancer has
+    /// planned the change for another placement.
     pub(super) fn begin(
         metadata: &mut ClusterMetadata,
         group: GroupId,

@@ -110,12 +110,12 @@ impl Membership {
         }
     }
 
-    /// Starts an operator's membership change, which the group's leader executes in the background. A change of
-    /// the voters makes the group manually placed.
+    /// Starts an operator's membership change, which the group's leader executes in the background. A change
+    /// of the voters makes the group manually placed.
     ///
     /// # Errors
-    /// Fails if the group or the node is unknown, if the change does not fit the node's role or would lose the
-    /// quorum, or if another change of the group is in progress.
+    /// Fails if the group or the node is unknown, if the change does not fit the node's role or would lose
+    /// the quorum, or if another change of the group is in progress.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
         self.change_group_for(group, change, ChangeOrigin::Operator).await
     }
@@ -182,7 +182,8 @@ impl Membership {
             }
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
-            // The rebalancer and other operations repeat their own changes, but an operator should not have to.
+            // The rebalancer and other operations repeat their own changes, but an operator should not have
+            // to.
             if matches!((&origin, &result), (ChangeOrigin::Operator, Err(ChangeError::NotLeader(_))))
                 && timeout(CHANGE_LEADER_WAIT, membership.await_leader(&replica)).await.is_ok()
             {
@@ -193,8 +194,8 @@ impl Membership {
         Ok(operation)
     }
 
-    /// Waits until another node leads the group, or until a quorum confirms this one. A leader also refuses a change
-    /// while its voters respond late, and then it usually stays in office.
+    /// Waits until another node leads the group, or until a quorum confirms this one. A leader also refuses a
+    /// change while its voters respond late, and then it usually stays in office.
     async fn await_leader(&self, replica: &Group) {
         let confirmed = async {
             loop {
@@ -339,8 +340,8 @@ impl Membership {
         .await;
     }
 
-    /// Removes the learners that an interrupted addition has left in the groups that this node leads. They would receive
-    /// the log and keep a copy of the data forever.
+    /// Removes the learners that an interrupted addition has left in the groups that this node leads. They
+    /// would receive the log and keep a copy of the data forever.
     pub(crate) async fn remove_abandoned_learners(&self, metadata: &ClusterMetadata) {
         for group in self.storage.data_groups().filter(|group| group.leads()) {
             if abandoned_learner(metadata, &group).is_some() {
@@ -351,7 +352,8 @@ impl Membership {
     }
 
     async fn remove_abandoned_learner(&self, group: &Arc<Group>) -> Result<()> {
-        // With the lock, no addition starts on this node. One on an earlier leader is recorded in the latest metadata.
+        // With the lock, no addition starts on this node. One on an earlier leader is recorded in the latest
+        // metadata.
         let Some(_changing) = self.changing.try_lock(group.id()) else { return Ok(()) };
         let (metadata, _) = self.metadata.read_as_leader(group).await?;
         let Some(node) = abandoned_learner(&metadata, group) else { return Ok(()) };
@@ -399,8 +401,8 @@ impl Membership {
         Ok(operation)
     }
 
-    /// Returns the data groups that may have a replica on a node, according to the metadata or to their leader.
-    /// Removing the node does not depend on the other groups, which may have lost their quorum.
+    /// Returns the data groups that may have a replica on a node, according to the metadata or to their
+    /// leader. Removing the node does not depend on the other groups, which may have lost their quorum.
     async fn data_groups_of(&self, metadata: &ClusterMetadata, node: NodeId) -> Vec<GroupId> {
         let checks = metadata.groups.keys().map(async |&group| {
             if metadata.may_have_replica(group, node) {
@@ -542,7 +544,8 @@ impl Membership {
         self.admin.call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline).await
     }
 
-    /// Excludes other membership changes of a group until the guard is dropped. Returns `None` if one is running.
+    /// Excludes other membership changes of a group until the guard is dropped. Returns `None` if one is
+    /// running.
     pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
         self.changing.try_lock(group)
     }
@@ -580,8 +583,9 @@ fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeI
     (*named != replicas).then_some(replicas)
 }
 
-/// Returns a learner that the metadata does not list and that nothing is adding. It stays for [`OPERATION_ABANDONED`] after
-/// the last operation on it, so that a repeated addition need not send the data again.
+/// Returns a learner that the metadata does not list and that nothing is adding. It stays for
+/// [`OPERATION_ABANDONED`] after the last operation on it, so that a repeated addition need not send the data
+/// again.
 fn abandoned_learner(metadata: &ClusterMetadata, group: &Group) -> Option<NodeId> {
     let named = metadata.groups.get(&group.id()).filter(|_| !metadata.is_adding_replica(group.id()))?;
     let is_recent = |operation: &Operation| {

@@ -4,12 +4,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use quorate_common::config::Config;
 
-/// Addresses that are reserved for documentation (RFC 5737 and 3849), and so are reached by the default route.
+/// Addresses that are reserved for documentation (RFC 5737 and 3849), and so are reached by the default
+/// route.
 const DISTANT_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const DISTANT_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 
-/// Returns the address to announce for a listener. No client can connect to a wildcard address such as `0.0.0.0`, so it is
-/// replaced with the host at which peers reach this node, or else with the address of its outgoing interface.
+/// Returns the address to announce for a listener. No client can connect to a wildcard address such as
+/// `0.0.0.0`, so it is replaced with the host at which peers reach this node, or else with the address of its
+/// outgoing interface.
 pub(crate) fn announced(config: &Config, advertised: Option<&str>, bound: SocketAddr) -> String {
     if let Some(advertised) = advertised {
         return advertised.to_owned();
@@ -31,7 +33,8 @@ pub(crate) fn announced(config: &Config, advertised: Option<&str>, bound: Socket
     SocketAddr::new(ip, bound.port()).to_string()
 }
 
-/// Returns the address from which this machine would reach `destination`. Connecting a UDP socket sends nothing.
+/// Returns the address from which this machine would reach `destination`. Connecting a UDP socket sends
+/// nothing.
 fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

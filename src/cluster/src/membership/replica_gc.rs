@@ -7,8 +7,8 @@
 //! earlier committed entries are then on a majority of the remaining voters, and a replica added later starts
 //! empty.
 //!
-//! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear the
-//! log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
+//! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear
+//! the log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
 //!
 //! [`LogFloor`]: quorate_group::LogFloor
 
@@ -53,7 +53,8 @@ impl ReplicaGc {
         };
         for group in self.storage.replicas.all() {
             let since = self.leaderless_since(group.id(), is_orphaned(&group));
-            // A voter that was removed while its node was down keeps the node unready, so it is checked at once.
+            // A voter that was removed while its node was down keeps the node unready, so it is checked at
+            // once.
             let is_unlisted = self.requests.router.metadata().is_some_and(|metadata| {
                 metadata.groups.contains_key(&group.id())
                     && !metadata.may_have_replica(group.id(), self.storage.id)
@@ -68,8 +69,8 @@ impl ReplicaGc {
         }
     }
 
-    /// Clears the diverged replicas whose entries were lost in a recorded power loss, which their replication mode
-    /// allows. The leader then rebuilds them. All others keep their files until an operator decides.
+    /// Clears the diverged replicas whose entries were lost in a recorded power loss, which their replication
+    /// mode allows. The leader then rebuilds them. All others keep their files until an operator decides.
     pub(crate) async fn clear_after_power_loss(&self) {
         for (group, divergence) in self.storage.replicas.diverged() {
             if divergence.has_synced_entry || !self.has_skipped_past(group, divergence.version).await {
@@ -84,7 +85,8 @@ impl ReplicaGc {
         }
     }
 
-    /// Returns whether a group has skipped versions since `version`. That is the record of a majority's power loss.
+    /// Returns whether a group has skipped versions since `version`. That is the record of a majority's power
+    /// loss.
     async fn has_skipped_past(&self, group: GroupId, version: u64) -> bool {
         let query: GroupQuery = GroupQuery::Keys(Vec::new());
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;

@@ -27,7 +27,8 @@ use crate::membership::is_transient;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
-    /// Starts adding groups and migrating a share of the slots to each. The rebalancer then adds none, until it is told to.
+    /// Starts adding groups and migrating a share of the slots to each. The rebalancer then adds none, until
+    /// it is told to.
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
@@ -178,7 +179,8 @@ impl Migration {
         }
     }
 
-    /// Starts removing a group. Its slots migrate to the remaining groups. The rebalancer then adds none, until it is told to.
+    /// Starts removing a group. Its slots migrate to the remaining groups. The rebalancer then adds none,
+    /// until it is told to.
     pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&group) {
@@ -201,8 +203,8 @@ impl Migration {
         Ok(operation)
     }
 
-    /// Starts migrating all slots to the group that has the most, and removing the other groups. Each key moves at most
-    /// once. Whether the rebalancer adds groups later does not change.
+    /// Starts migrating all slots to the group that has the most, and removing the other groups. Each key
+    /// moves at most once. Whether the rebalancer adds groups later does not change.
     pub async fn merge_groups(self: &Arc<Self>) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         let nodes = metadata.nodes.keys().filter(|node| !metadata.drained.contains(node)).count();

@@ -270,7 +270,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks of large values.
+    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks of large
+    /// values.
     async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: u64) -> Result<u64> {
         let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
         self.sent.forget(&keys);
@@ -330,8 +331,8 @@ impl<'a> Destination<'a> {
         Ok(self.apply_batch(chunk).await.map_err(nothing_written)?.1)
     }
 
-    /// Sends the keys of the slots, except those with large values, which it returns with the destination's group
-    /// time. Reading and sending are pipelined, so that CPU and disk work concurrently.
+    /// Sends the keys of the slots, except those with large values, which it returns with the destination's
+    /// group time. Reading and sending are pipelined, so that CPU and disk work concurrently.
     async fn copy_all(&self, followed: &MigrationSource) -> Result<(u64, Vec<Key>)> {
         let mut large = Vec::new();
         let read = |rest| self.read(followed, rest);
@@ -402,7 +403,8 @@ impl<'a> Destination<'a> {
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
         let ReleasedSlots { slots, epoch, version, removed, invalidated } = given;
-        // The source aborts a cut-over that takes too long, so its duration must not grow with the number of batches.
+        // The source aborts a cut-over that takes too long, so its duration must not grow with the number of
+        // batches.
         let mut batches: Vec<Batch> = chunks.into_iter().map(|keys| encoded(self.id, keys)).collect();
         batches
             .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
@@ -453,7 +455,8 @@ async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Re
         match reply {
             Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
                 sleep(ROUTE_PAUSE).await;
-                // Pipelines can keep a busy key locked without a gap. A latch holds back the next transaction.
+                // Pipelines can keep a busy key locked without a gap. A latch holds back the next
+                // transaction.
                 let keys = replica.map().read().txns().locked_keys_in(followed.slots());
                 let latched = timeout_at(deadline, replica.latches().acquire(random::bits64(), &keys)).await;
                 latch = latched.ok().and_then(|ticket| ticket.ok());

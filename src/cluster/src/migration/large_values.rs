@@ -1,7 +1,7 @@
 //! The large values of a slot migration, which are staged in chunks instead of being sent with their keys.
 //!
-//! The source keeps a copy-on-write clone of each collection that it has sent, and sends only the changes when the key is
-//! dirty. A string is sent again as a whole.
+//! The source keeps a copy-on-write clone of each collection that it has sent, and sends only the changes
+//! when the key is dirty. A string is sent again as a whole.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,8 +54,9 @@ impl SentCollections {
 
     /// Returns the chunks that give the destination this value, and assumes that they arrive.
     ///
-    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near deadline is removed from the entry.
-    /// Otherwise a collection whose TTL is renewed all the time could expire at the destination in every round.
+    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near deadline is removed from
+    /// the entry. Otherwise a collection whose TTL is renewed all the time could expire at the destination in
+    /// every round.
     pub(super) fn send(
         &self,
         key: &Key,

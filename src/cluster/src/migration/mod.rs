@@ -171,8 +171,8 @@ impl Migration {
         }
     }
 
-    /// Migrates some of these slots from a group that this node leads. Returns how many were moved, and about how many bytes
-    /// they had.
+    /// Migrates some of these slots from a group that this node leads. Returns how many were moved, and about
+    /// how many bytes they had.
     pub(crate) async fn migrate_slots_local(
         &self,
         from: GroupId,

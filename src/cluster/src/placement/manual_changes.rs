@@ -1,10 +1,12 @@
-//! Predicts whether the rebalancer would undo a manual slot migration, from the slot table as it would be afterwards.
+//! Predicts whether the rebalancer would undo a manual slot migration, from the slot table as it would be
+//! afterwards.
 
 use quorate_base::GroupId;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_state::map::SlotSet;
 
-/// Returns why some of `slots` would move again after migrating to the group `to`, or `None` if they would stay.
+/// Returns why some of `slots` would move again after migrating to the group `to`, or `None` if they would
+/// stay.
 pub(crate) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: GroupId) -> Option<String> {
     let moved = slots.without(&metadata.table().slots_of(to));
     let slots = metadata.table().with(slots, to).ranges().to_vec();

@@ -80,8 +80,8 @@ impl MetaGroup {
         to.insert(node);
     }
 
-    /// Every key depends on the metadata, so this group must outlast the data groups. As CockroachDB's system ranges
-    /// do, it has five voters once there are five nodes.
+    /// Every key depends on the metadata, so this group must outlast the data groups. As CockroachDB's system
+    /// ranges do, it has five voters once there are five nodes.
     fn voters_target(&self) -> usize {
         let hosts = self.nodes.values().filter(|node| !node.trust.is_lost()).count();
         let least = if hosts >= META_VOTERS_MAX { META_VOTERS_MAX } else { META_VOTERS_TARGET };

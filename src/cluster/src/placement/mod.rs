@@ -51,8 +51,9 @@ pub(crate) enum NodeTrust {
     Suspect,
     /// The node's replicas move to other nodes: it has been down for a long time, or is being drained.
     Lost,
-    /// The node has lost its data and has joined again under a new id. It loses its votes before the new id gets
-    /// any. Otherwise both would count towards the quorum, and the failure of one machine would cost two votes.
+    /// The node has lost its data and has joined again under a new id. It loses its votes before the new id
+    /// gets any. Otherwise both would count towards the quorum, and the failure of one machine would cost two
+    /// votes.
     Replaced,
 }
 
@@ -129,15 +130,16 @@ impl MoveKind {
 }
 
 /// Returns the number of data groups for a cluster. While every node stores every key, a second group adds no
-/// capacity, and multi-key writes would need a cross-group commit. Beyond that, one group for each node gives all nodes
-/// the same number of replicas and leaderships.
+/// capacity, and multi-key writes would need a cross-group commit. Beyond that, one group for each node gives
+/// all nodes the same number of replicas and leaderships.
 pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
     if nodes > replication_factor { nodes } else { 1 }
 }
 
 impl Placement {
-    /// Returns the number of groups to which the cluster should grow, or `None` if it has enough or must heal first.
-    /// With `has_new_node`, a single additional node does not count: it may be replacing one that is about to leave.
+    /// Returns the number of groups to which the cluster should grow, or `None` if it has enough or must heal
+    /// first. With `has_new_node`, a single additional node does not count: it may be replacing one that is
+    /// about to leave.
     pub(crate) fn grown_groups(&self, has_new_node: bool) -> Option<usize> {
         let nodes = self.nodes.keys().filter(|&&node| self.is_stable(node)).count();
         let may_be_replacement = has_new_node && nodes == self.groups.len().max(self.replication_factor) + 1;
@@ -191,8 +193,8 @@ impl Placement {
         self.best_new(&BTreeSet::new(), &BTreeSet::new())
     }
 
-    /// Returns the node that should get another replica of a group, or `None` if the group has as many as it needs or
-    /// there is no such node.
+    /// Returns the node that should get another replica of a group, or `None` if the group has as many as it
+    /// needs or there is no such node.
     pub(crate) fn missing_replica(&self, group: GroupId) -> Option<NodeId> {
         let (_, node, _) = self.refill(self.groups.get(&group)?)?;
         Some(node)
@@ -212,7 +214,8 @@ impl Placement {
         self.is_stable(node) && replicas.count() < REPLICAS_MAX
     }
 
-    /// Returns what each group adds to a node that holds it: [`BASE_WEIGHT`] and its size, compared with the average.
+    /// Returns what each group adds to a node that holds it: [`BASE_WEIGHT`] and its size, compared with the
+    /// average.
     fn weights(&self, size: fn(&GroupLoad) -> u64, average_min: u64) -> BTreeMap<GroupId, u64> {
         let sum: u64 = self.groups.values().map(|group| size(&group.load)).sum();
         let average = (sum / self.groups.len().max(1) as u64).max(average_min);
@@ -234,8 +237,8 @@ impl Placement {
         self.weights(|load| load.bytes, LARGE_BYTES)
     }
 
-    /// Returns how many pairs of these nodes share a zone. Unlike the number of zones, it prefers 2, 2 and 1 replicas
-    /// to 3, 1 and 1, which a single zone failure stops.
+    /// Returns how many pairs of these nodes share a zone. Unlike the number of zones, it prefers 2, 2 and 1
+    /// replicas to 3, 1 and 1, which a single zone failure stops.
     fn zone_sharing(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         let mut pairs = 0;
@@ -359,7 +362,8 @@ impl Placement {
     }
 
     /// Sentinel clients send everything to the master, which need not forward if it leads the only group. The
-    /// leadership moves instead of the master, because clients drop their connections when the master changes.
+    /// leadership moves instead of the master, because clients drop their connections when the master
+    /// changes.
     fn lead_from_sentinel_master(&self, group: &PlacedGroup) -> Option<Advice> {
         let master = self.sentinel_master?;
         let should_lead = group.leader? != master && group.voters.contains(&master) && self.is_stable(master);
@@ -434,7 +438,8 @@ fn enabling_transfer(
     })
 }
 
-/// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the other.
+/// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the
+/// other.
 fn is_more_even(from: u64, to: u64, weight: u64) -> bool {
     to + weight + BASE_WEIGHT <= from
 }

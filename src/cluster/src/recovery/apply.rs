@@ -11,7 +11,8 @@ use super::OfflineNode;
 use super::plan::RecoveryPlan;
 
 impl OfflineNode {
-    /// Checks that a plan was made for this data directory as it is now, or that the node has begun to apply it.
+    /// Checks that a plan was made for this data directory as it is now, or that the node has begun to apply
+    /// it.
     ///
     /// # Errors
     /// If neither is so, or if the disk fails.
@@ -26,7 +27,8 @@ impl OfflineNode {
         Ok(())
     }
 
-    /// Applies this node's part of a plan. After an interruption the node does not start until this is repeated.
+    /// Applies this node's part of a plan. After an interruption the node does not start until this is
+    /// repeated.
     ///
     /// # Errors
     /// Those of [`Self::check_plan`].

@@ -1,8 +1,8 @@
 //! Finishes a recovery once the survivors run again.
 //!
-//! A node ignores metadata with an earlier cluster id, so nothing else uses the groups until the last step. The survivor
-//! with the lowest id settles them, and then writes the new id. Only a leader knows which entries are committed, so this
-//! cannot be done while the nodes are stopped.
+//! A node ignores metadata with an earlier cluster id, so nothing else uses the groups until the last step.
+//! The survivor with the lowest id settles them, and then writes the new id. Only a leader knows which
+//! entries are committed, so this cannot be done while the nodes are stopped.
 
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
         for &group in recovery.versions.keys() {
             states.insert(group, admin.query_leader(group, &AdminRequest::OpenState { group }).await?);
         }
-        // An earlier write of the new id may have taken effect meanwhile. Reading the metadata last proves that the
-        // states contain no transaction of a new client.
+        // An earlier write of the new id may have taken effect meanwhile. Reading the metadata last proves
+        // that the states contain no transaction of a new client.
         let (mut metadata, version) = node.metadata_store().read().await?;
         if metadata.cluster_id == cluster_id {
             return Ok(());

@@ -1,8 +1,9 @@
-//! Inspects and repairs the data directory of a stopped node. `quorate_group::ManualRepairs` describes how the node applies the
-//! repairs when it starts.
+//! Inspects and repairs the data directory of a stopped node. `quorate_group::ManualRepairs` describes how
+//! the node applies the repairs when it starts.
 //!
-//! A lost quorum is recovered in four steps (`docs/design/recovery.md`). Each survivor writes a [`report`], derives
-//! the same [`plan`] from all reports, and applies its part. Once the nodes run again, one of them finishes the recovery.
+//! A lost quorum is recovered in four steps (`docs/design/recovery.md`). Each survivor writes a [`report`],
+//! derives the same [`plan`] from all reports, and applies its part. Once the nodes run again, one of them
+//! finishes the recovery.
 
 mod apply;
 pub(crate) mod finish;
@@ -73,7 +74,8 @@ impl OfflineNode {
             .index)
     }
 
-    /// Applies a group's snapshot and log in memory, with the recorded repairs. Calls `before` before each command.
+    /// Applies a group's snapshot and log in memory, with the recorded repairs. Calls `before` before each
+    /// command.
     ///
     /// # Errors
     /// If the snapshot does not load, or if a command panics.
@@ -88,7 +90,8 @@ impl OfflineNode {
         Ok(replay_offline(group, &mut log, &self.snapshots, &exempt, before).await?)
     }
 
-    /// Returns the groups that cannot start without a peer's snapshot, each with the reason. Reads all snapshots.
+    /// Returns the groups that cannot start without a peer's snapshot, each with the reason. Reads all
+    /// snapshots.
     ///
     /// # Errors
     /// If the disk fails.

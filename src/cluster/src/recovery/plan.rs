@@ -1,4 +1,5 @@
-//! Derives the plan of a recovery from the reports of all survivors. Pure, so every survivor derives the same one.
+//! Derives the plan of a recovery from the reports of all survivors. Pure, so every survivor derives the same
+//! one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,8 @@ pub struct RecoveryPlan {
     pub intact_groups: Vec<GroupId>,
     /// The groups that have none.
     pub recovered_groups: BTreeMap<GroupId, GroupPlan>,
-    /// The known transactions and slot migrations whose outcome may differ from the one that their clients saw.
+    /// The known transactions and slot migrations whose outcome may differ from the one that their clients
+    /// saw.
     pub in_doubt: Vec<TxnInDoubt>,
     /// The number of slots that no surviving replica owns.
     pub unowned_slots: usize,
@@ -41,7 +43,8 @@ pub struct RecoveryPlan {
 pub struct GroupPlan {
     /// The node whose replica becomes the group's state.
     pub source: NodeId,
-    /// The last index of that replica's log. `None` if no replica has survived, so that the group restarts empty.
+    /// The last index of that replica's log. `None` if no replica has survived, so that the group restarts
+    /// empty.
     pub last_index: Option<u64>,
     /// When its last commands were proposed, in ms since the Unix epoch, if that is known.
     pub written_ms: Option<u64>,
@@ -147,7 +150,8 @@ fn cluster_ids(report: &SurvivorReport) -> BTreeSet<String> {
     earlier.chain([&report.cluster_id]).cloned().collect()
 }
 
-/// Merges the unfinished attempts. A group that one of them has changed has a quorum now, but still lacks entries.
+/// Merges the unfinished attempts. A group that one of them has changed has a quorum now, but still lacks
+/// entries.
 fn continue_attempts(reports: &Reports) -> PendingRecovery {
     let mut merged = PendingRecovery::default();
     for report in reports.values() {
@@ -203,7 +207,8 @@ fn most_advanced(reports: &Reports, group: GroupId) -> Option<(NodeId, &ReplicaR
     replicas(reports, group).max_by_key(|(node, replica)| (replica.last, Reverse(*node)))
 }
 
-/// Returns whether a survivor can win an election. During a membership change, the replicas know different voters.
+/// Returns whether a survivor can win an election. During a membership change, the replicas know different
+/// voters.
 fn has_quorum(reports: &Reports, group: GroupId) -> bool {
     replicas(reports, group).any(|(node, candidate)| {
         let supporters = supporters(reports, group, candidate);
@@ -251,7 +256,8 @@ fn plan_group(reports: &Reports, group: GroupId) -> GroupPlan {
     }
 }
 
-/// A migration raises the version of its destination, so a lost entry may continue from the version of any group.
+/// A migration raises the version of its destination, so a lost entry may continue from the version of any
+/// group.
 fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
     let replicas = reports.values().flat_map(|report| report.replicas.values());
     let mut floor = replicas.map(|replica| replica.state.version).fold(previous_floor, u64::max);
@@ -315,7 +321,8 @@ mod tests {
         }
     }
 
-    /// Returns the node from which group 1 is recovered if only nodes 1 and 2 survive, or `None` if it is intact.
+    /// Returns the node from which group 1 is recovered if only nodes 1 and 2 survive, or `None` if it is
+    /// intact.
     fn source(survivors: [ReplicaReport; 2]) -> Option<NodeId> {
         let report = |(node, replica)| SurvivorReport {
             node,

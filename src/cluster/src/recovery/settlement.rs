@@ -1,7 +1,7 @@
 //! Settles transactions and slot ownership after some groups have lost the ends of their logs. Pure.
 //!
-//! The groups then reflect different moments. A participant may lack a prepare that it had acknowledged, and a slot may
-//! have two owners or none.
+//! The groups then reflect different moments. A participant may lack a prepare that it had acknowledged, and
+//! a slot may have two owners or none.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -92,8 +92,8 @@ pub(super) fn unowned_slots(states: &OpenStates) -> SlotSet {
     unowned
 }
 
-/// Returns the next commands, or none once the groups are settled. They depend only on the present states, so a
-/// recovery can be interrupted after any of them.
+/// Returns the next commands, or none once the groups are settled. They depend only on the present states, so
+/// a recovery can be interrupted after any of them.
 pub(super) fn next_steps(states: &OpenStates, recovery: &PendingRecovery, table: &SlotTable) -> Steps {
     let mut steps = finish_prepared(states, recovery);
     if steps.is_empty() {
@@ -173,8 +173,8 @@ fn one_owner_each(
 ) -> BTreeMap<GroupId, SlotSet> {
     let mut groups: Vec<GroupId> =
         states.keys().copied().filter(|group| states[group].epoch != AssignSlots::LAST).collect();
-    // An intact group is up to date. Among the others, a later owner has a higher version, because the destination
-    // of a migration continues above the version of its source.
+    // An intact group is up to date. Among the others, a later owner has a higher version, because the
+    // destination of a migration continues above the version of its source.
     groups.sort_by_key(|group| {
         (recovery.recovered_groups.contains(group), Reverse(recovery.versions.get(group)))
     });

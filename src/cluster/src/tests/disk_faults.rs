@@ -255,7 +255,8 @@ async fn removed_data_directory_stops_acknowledgements() {
     std::fs::rename(cluster.dir(victim), cluster.dir(victim).with_extension("gone")).unwrap();
     let why = cluster.at(victim).storage().failed().await;
     assert!(why.contains("was removed or unmounted"), "{why}");
-    // The node refuses the write as long as it leads. Once it has handed the group over, it may forward the write.
+    // The node refuses the write as long as it leads. Once it has handed the group over, it may forward the
+    // write.
     let expected = match write(cluster.at(victim), set("key", "new")).await {
         Ok(_) => {
             assert!(!cluster.at(victim).storage().leads(group));

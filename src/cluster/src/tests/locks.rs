@@ -52,7 +52,8 @@ impl Work {
         let mut round = 0;
         while !self.is_done.load(Ordering::SeqCst) || !self.has_seen_enough() {
             round += 1;
-            // On a busy machine no write completes within the short TTL. These rounds release the lock themselves.
+            // On a busy machine no write completes within the short TTL. These rounds release the lock
+            // themselves.
             let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
             let request = lock_request(&self.lock, &owner, ttl_ms);
             let Ok(LockResult::Acquired(acquired)) = node.locks().acquire(&request, within(LONG)).await

@@ -145,7 +145,8 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
     moving.await.unwrap();
 }
 
-/// A group with one slot has a tiny share of memory, and the slot table shows its new slots only after they arrive.
+/// A group with one slot has a tiny share of memory, and the slot table shows its new slots only after they
+/// arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn migration_to_a_small_group_evicts_nothing() {
     let cluster = TestCluster::start().await;

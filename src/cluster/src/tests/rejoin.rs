@@ -68,7 +68,8 @@ async fn empty_nodes_do_not_bootstrap_while_a_seed_may_have_data() {
         cluster.config(node).bootstrap_expect = 2;
         restart_empty(&mut cluster, node, 10 + node).await;
     }
-    // A round of probes ends with the decision to bootstrap, so the start of the next one proves that there was none.
+    // A round of probes ends with the decision to bootstrap, so the start of the next one proves that there
+    // was none.
     let storage = &cluster.at(1).control.storage;
     for _ in 0..2 {
         until("the coordinator has probed its seeds", || storage.bootstrap_wait.lock().take().is_some())

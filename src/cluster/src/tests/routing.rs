@@ -38,8 +38,8 @@ async fn write(single: &SingleNode) -> Result<Replies> {
         .await
 }
 
-/// Returns a write's result and the number of calls, given the leader's response to the write, to its recovery, and to
-/// later calls.
+/// Returns a write's result and the number of calls, given the leader's response to the write, to its
+/// recovery, and to later calls.
 async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Result<Replies>, usize) {
     let single = SingleNode::start().await;
     let respond = move |call| match call {
@@ -94,7 +94,8 @@ async fn write_that_cannot_be_recovered_is_unknown() {
     assert_eq!(write(&single).await.unwrap_err().outcome, Some(Outcome::Unknown));
 }
 
-/// Relays connections to `target` until `is_paused` changes. They then stay open, like those of a paused process.
+/// Relays connections to `target` until `is_paused` changes. They then stay open, like those of a paused
+/// process.
 async fn relay(listener: TcpListener, target: String, is_paused: watch::Receiver<bool>) {
     while let Ok((mut inbound, _)) = listener.accept().await {
         let Ok(mut outbound) = TcpStream::connect(&target).await else { return };

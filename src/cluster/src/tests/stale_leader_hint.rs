@@ -48,8 +48,8 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
     }
 }
 
-/// Regression test: a former leader behind a slow link responded only after the deadline, so it stayed in the cache,
-/// and the cluster's status showed its idle groups without a leader from then on.
+/// Regression test: a former leader behind a slow link responded only after the deadline, so it stayed in the
+/// cache, and the cluster's status showed its idle groups without a leader from then on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn wrongly_cached_leader_is_forgotten_although_no_time_is_left_to_retry() {
     let cluster = TestCluster::start().await;
@@ -87,7 +87,8 @@ async fn node_removal_continues_at_the_next_leader() {
     let gone = next % 3 + 1;
     let membership = cluster.at(leader).membership();
 
-    // The leader accepts its own request within this future, so it stands still while the future is not polled.
+    // The leader accepts its own request within this future, so it stands still while the future is not
+    // polled.
     let mut removal = pin!(membership.remove_from(1, gone));
     poll_fn(|context| {
         assert!(removal.as_mut().poll(context).is_pending(), "the removal ended before it locked the group");

@@ -324,7 +324,8 @@ async fn transaction_in_a_backup_can_no_longer_be_aborted() {
     }
 }
 
-/// The migration is interrupted after its commit, and the source resolves it before the destination reports that.
+/// The migration is interrupted after its commit, and the source resolves it before the destination reports
+/// that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
     let single = SingleNode::start().await;

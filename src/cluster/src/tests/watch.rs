@@ -170,7 +170,8 @@ async fn stored(node: &ClusterNode) -> BTreeMap<Vec<u8>, Vec<u8>> {
         .collect()
 }
 
-/// Clients write through all nodes while `disturb` runs. Returns what a watcher knows in the end, and what the store has.
+/// Clients write through all nodes while `disturb` runs. Returns what a watcher knows in the end, and what
+/// the store has.
 async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
     cluster: &TestCluster,
     watch: fn(Vec<ClusterNode>, Arc<AtomicBool>) -> W,
@@ -260,7 +261,8 @@ async fn watcher_is_reset_if_a_removed_group_loses_changes() {
     assert_eq!(copy.values, stored, "after {} resets", copy.resets);
 }
 
-/// Found by the nemesis with seed 13782644963189245832, where a watcher resumed on a lagging node during a rolling restart.
+/// Found by the nemesis with seed 13782644963189245832, where a watcher resumed on a lagging node during a
+/// rolling restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reset_does_not_move_the_cursor_back_in_another_group() {
     let mut cluster = TestCluster::of(1, |config| config.groups = 2).await;
@@ -269,7 +271,8 @@ async fn reset_does_not_move_the_cursor_back_in_another_group() {
     cluster.restart(1).await;
     let mut watcher = cluster.at(1).watches().watch(everything(), None);
     watcher.begin().await;
-    // After its header, the cursor is far ahead in group 1. It is at the start of group 2, which has been compacted.
+    // After its header, the cursor is far ahead in group 1. It is at the start of group 2, which has been
+    // compacted.
     let mut ahead = BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap()[..5].to_vec();
     for number in [1, 1 << 62, 0] {
         put_varint(&mut ahead, number);

@@ -103,8 +103,8 @@ pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value +
     read_part(key, ValuePart::Full, string_reply)
 }
 
-/// Plans a read of the keys in `args`. `builder` gets a result for each, in which a key above the length limit is
-/// missing.
+/// Plans a read of the keys in `args`. `builder` gets a result for each, in which a key above the length
+/// limit is missing.
 pub(super) fn read_keys(
     context: &Context,
     args: &[Bytes],

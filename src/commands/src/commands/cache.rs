@@ -1,5 +1,5 @@
-//! The `CACHE.*` commands on keys: fill leases against cache stampedes, negative caching and idempotent writes. They
-//! mirror the HTTP API (`docs/guides/read-through.md`).
+//! The `CACHE.*` commands on keys: fill leases against cache stampedes, negative caching and idempotent
+//! writes. They mirror the HTTP API (`docs/guides/read-through.md`).
 
 use std::time::Duration;
 
@@ -113,8 +113,8 @@ fn get(context: &Context, args: &[Bytes]) -> PlanResult {
     })))
 }
 
-/// Builds the reply to `CACHE.GET` with `FILL`. The token is `None` if another client has the fill lease, and 0 if there
-/// is nothing to fetch.
+/// Builds the reply to `CACHE.GET` with `FILL`. The token is `None` if another client has the fill lease, and
+/// 0 if there is nothing to fetch.
 pub fn fill_reply(entry: Option<Entry>, token: Option<u64>) -> Value {
     if entry.as_ref().is_some_and(is_collection) {
         return rejected(&Rejection::WrongType);
@@ -188,7 +188,8 @@ fn once(context: &Context, args: &[Bytes]) -> PlanResult {
         )));
     }
     let unsupported = || Value::err("CACHE.ONCE takes a simple write command, such as INCR or LPUSH");
-    // The stored reply to a lock or a fill could be outdated, and slow planning must not happen on the event loop.
+    // The stored reply to a lock or a fill could be outdated, and slow planning must not happen on the event
+    // loop.
     let is_simple =
         |spec: &Spec| !["cache", "locks"].contains(&spec.group) && !spec.has(Property::SlowToPlan);
     let nested = super::find(command_name)

@@ -1,7 +1,8 @@
 //! Expiry times in command arguments: seconds or milliseconds, relative or as a Unix timestamp.
 //!
-//! A timestamp reaches the store as it is, and the key's group converts it to group time, so that it can be read back
-//! exactly. The node that receives a command only checks whether the time has passed, using its own wall clock.
+//! A timestamp reaches the store as it is, and the key's group converts it to group time, so that it can be
+//! read back exactly. The node that receives a command only checks whether the time has passed, using its own
+//! wall clock.
 
 use bytes::Bytes;
 use quorate_base::key::Key;

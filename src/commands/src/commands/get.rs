@@ -1,5 +1,5 @@
-//! Commands that read strings: `GET`, `MGET`, `STRLEN`, `GETRANGE` and `SUBSTR`, and `GETEX` and `GETDEL`, which
-//! also change the expiry or delete the key.
+//! Commands that read strings: `GET`, `MGET`, `STRLEN`, `GETRANGE` and `SUBSTR`, and `GETEX` and `GETDEL`,
+//! which also change the expiry or delete the key.
 
 use bytes::Bytes;
 use quorate_base::key::Key;

@@ -40,8 +40,8 @@ enum GlobToken {
 }
 
 impl Glob {
-    /// Parses a pattern for keys or other short names. A pattern that exceeds a limit is longer than any key, so it matches
-    /// nothing.
+    /// Parses a pattern for keys or other short names. A pattern that exceeds a limit is longer than any key,
+    /// so it matches nothing.
     pub fn new(pattern: &[u8]) -> Self {
         Self::try_new(pattern).unwrap_or(Self { segments: Vec::new() })
     }
@@ -162,8 +162,8 @@ impl GlobSegment {
         self.find_bit_parallel(text)
     }
 
-    /// The shift-and algorithm (Baeza-Yates and Gonnet, "A new approach to text searching", 1992). Bit N of the state
-    /// is set if the segment's first N + 1 positions match the bytes just read.
+    /// The shift-and algorithm (Baeza-Yates and Gonnet, "A new approach to text searching", 1992). Bit N of
+    /// the state is set if the segment's first N + 1 positions match the bytes just read.
     fn find_bit_parallel(&self, text: &[u8]) -> Option<usize> {
         let words = self.len.div_ceil(64);
         let masks = self.masks(words);

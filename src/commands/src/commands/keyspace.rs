@@ -45,7 +45,8 @@ fn scan(_: &Context, args: &[Bytes]) -> PlanResult {
 pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Value> {
     let number = std::str::from_utf8(arg).ok().and_then(|text| match text {
         "" => Some(0),
-        // Like C's `strtoul`, which Redis uses, this accepts negative numbers. Some clients keep cursors in signed integers.
+        // Like C's `strtoul`, which Redis uses, this accepts negative numbers. Some clients keep cursors in
+        // signed integers.
         text => text.parse().ok().or_else(|| text.parse().ok().map(i64::cast_unsigned)),
     });
     number.ok_or_else(|| Value::err("invalid cursor"))

@@ -1,7 +1,7 @@
 //! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fencing tokens, like `/v1/locks` over HTTP.
 //!
-//! The rows declare the lock's name as the key, so that cluster clients can route the commands. The stored key has a
-//! prefix, and permissions are checked for that key.
+//! The rows declare the lock's name as the key, so that cluster clients can route the commands. The stored
+//! key has a prefix, and permissions are checked for that key.
 
 use std::time::Duration;
 

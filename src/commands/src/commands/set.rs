@@ -1,4 +1,5 @@
-//! `SET`, its older forms `SETNX`, `SETEX`, `PSETEX` and `GETSET`, and the conditional deletes `DELEX` and `DELIFEQ`.
+//! `SET`, its older forms `SETNX`, `SETEX`, `PSETEX` and `GETSET`, and the conditional deletes `DELEX` and
+//! `DELIFEQ`.
 //!
 //! An expiry time in the past deletes the key, because the value would expire immediately.
 

@@ -20,8 +20,8 @@ pub struct Spec {
     pub flags: &'static [&'static str],
     /// The positions of the command's key arguments.
     pub keys: KeyPositions,
-    /// Redis's flags for the only key, such as `access`. If `None`, `COMMAND INFO` does not follow from this spec, and the
-    /// server has it in a table.
+    /// Redis's flags for the only key, such as `access`. If `None`, `COMMAND INFO` does not follow from this
+    /// spec, and the server has it in a table.
     pub key_flags: Option<&'static [&'static str]>,
     /// Redis's command tips, if there are `key_flags`.
     pub tips: &'static [&'static str],
@@ -65,8 +65,8 @@ pub enum Property {
     AsyncAck,
     /// The command fetches missing keys from the origin, in a namespace with a loader.
     ReadThrough,
-    /// The read's cost is proportional to its reply, which the reply budget limits. Like a `fast` read, it may therefore
-    /// go through the log with the writes of its pipeline.
+    /// The read's cost is proportional to its reply, which the reply budget limits. Like a `fast` read, it
+    /// may therefore go through the log with the writes of its pipeline.
     RangeRead,
     /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
@@ -74,8 +74,8 @@ pub enum Property {
     EncodesValue,
     /// The reply reveals values, although the flags of the key in Redis and Valkey do not say so.
     RevealsValue,
-    /// The command affects or reveals all databases, so a user that is limited to some may not run it. For example, a
-    /// low `maxmemory` evicts every key.
+    /// The command affects or reveals all databases, so a user that is limited to some may not run it. For
+    /// example, a low `maxmemory` evicts every key.
     AllDatabases,
 }
 
@@ -289,7 +289,8 @@ impl DataCommand {
         }
     }
 
-    /// Plans the read of a single key above the length limit, which is never stored, as the read of a missing key.
+    /// Plans the read of a single key above the length limit, which is never stored, as the read of a missing
+    /// key.
     fn plan_overlong_read(&self, context: &Context, args: &[Bytes]) -> Option<Plan> {
         // The key does not affect the reply, so any valid one can stand in for it.
         let renamed = [&[Bytes::new()][..], &args[1..]].concat();

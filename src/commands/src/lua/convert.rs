@@ -194,7 +194,8 @@ impl ResultToReply<'_> {
         Ok(small)
     }
 
-    /// Converts a table. Unless one of its fields names another type, it is an array that ends before the first `nil`.
+    /// Converts a table. Unless one of its fields names another type, it is an array that ends before the
+    /// first `nil`.
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<Value> {
         if let Some(error) = self.text_field(table, "err")? {
             return Ok(Value::Error(error));
@@ -240,8 +241,8 @@ impl ResultToReply<'_> {
     }
 }
 
-/// Charges a reply with all its elements. Unlike [`Value::charge`], this also counts arrays and numbers: a script can
-/// return millions of empty arrays or doubles.
+/// Charges a reply with all its elements. Unlike [`Value::charge`], this also counts arrays and numbers: a
+/// script can return millions of empty arrays or doubles.
 ///
 /// # Errors
 /// If the reply does not fit.

@@ -1,5 +1,5 @@
-//! Function libraries: their shebang, and the validation of the functions that they register. Error texts are those
-//! of Redis 7.0.
+//! Function libraries: their shebang, and the validation of the functions that they register. Error texts are
+//! those of Redis 7.0.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -58,7 +58,8 @@ pub(super) fn registration_error(reason: impl Display) -> ScriptFailure {
     ScriptFailure::Error(Value::err(format_args!("Error registering functions: {reason}")))
 }
 
-/// Validates the arguments of a library's calls of `redis.register_function`, whose types the sandbox has checked.
+/// Validates the arguments of a library's calls of `redis.register_function`, whose types the sandbox has
+/// checked.
 pub(super) fn functions(
     lua: &Lua,
     registered: &Table,

@@ -287,8 +287,8 @@ pub(super) fn caught_value(lua: &Lua, value: Value) -> mlua::Result<Value> {
 /// The bytes of the errors that scripts caught since the last forced garbage collection.
 struct CaughtErrorBytes(usize);
 
-/// Counts a caught error, and frees the earlier ones if they are large. Their texts are outside of Lua's allocator, so
-/// they neither count towards its limit nor trigger its garbage collector.
+/// Counts a caught error, and frees the earlier ones if they are large. Their texts are outside of Lua's
+/// allocator, so they neither count towards its limit nor trigger its garbage collector.
 fn collect_caught_errors(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     let mut total = bytes + lua.app_data_ref::<CaughtErrorBytes>().map_or(0, |caught| caught.0);
     if total > CAUGHT_ERROR_BYTES_MAX {

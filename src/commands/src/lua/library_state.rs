@@ -1,11 +1,11 @@
 //! Decides from its bytecode whether a function library is stateless, so that a worker may reuse it.
 //!
-//! A library cannot change global variables. One call can therefore reach another only through what the top-level code
-//! has created: a local variable that a function assigns, or a mutable object such as a table. The analysis is
-//! conservative, and a library that it does not understand counts as stateful.
+//! A library cannot change global variables. One call can therefore reach another only through what the
+//! top-level code has created: a local variable that a function assigns, or a mutable object such as a table.
+//! The analysis is conservative, and a library that it does not understand counts as stateful.
 //!
-//! The format and the instructions are those of Lua 5.1 (`ldump.c`, `lopcodes.h`). The input always comes from this
-//! process's own compiler.
+//! The format and the instructions are those of Lua 5.1 (`ldump.c`, `lopcodes.h`). The input always comes
+//! from this process's own compiler.
 
 const HEADER_BYTES: usize = 12;
 
@@ -48,8 +48,8 @@ pub(super) fn is_stateless(bytecode: &[u8]) -> bool {
 }
 
 impl Prototype {
-    /// Returns, for each upvalue of a function that this one defines, the instruction that names the captured variable.
-    /// These instructions follow the `CLOSURE` at index `at`.
+    /// Returns, for each upvalue of a function that this one defines, the instruction that names the captured
+    /// variable. These instructions follow the `CLOSURE` at index `at`.
     fn captures(&self, at: usize) -> (&Prototype, &[Instruction]) {
         let Instruction { b, c, .. } = self.code[at];
         let child = &self.children[b << 9 | c];
@@ -68,11 +68,13 @@ impl Prototype {
         assigned
     }
 
-    /// Returns whether top-level code gives its functions only constants, built-in values and other functions.
+    /// Returns whether top-level code gives its functions only constants, built-in values and other
+    /// functions.
     ///
-    /// The code may have no branches, and may call only built-in functions such as `redis.register_function`, whose
-    /// results it must discard. No other code then runs, and `NEWTABLE` is the only source of mutable values. Lua
-    /// creates each table in an unused register, so one pass finds every copy of it, even in a loop.
+    /// The code may have no branches, and may call only built-in functions such as `redis.register_function`,
+    /// whose results it must discard. No other code then runs, and `NEWTABLE` is the only source of mutable
+    /// values. Lua creates each table in an unused register, so one pass finds every copy of it, even in a
+    /// loop.
     fn shares_only_immutable_values(&self) -> bool {
         // An operand from 256 on is a constant.
         let mut is_table = [false; 512];
@@ -95,7 +97,8 @@ impl Prototype {
                 RETURN | FORLOOP | FORPREP | SETLIST | CLOSE => {}
                 _ => return false,
             }
-            // Only a field of a global variable is certain not to call back into the library, as `("").gsub` could.
+            // Only a field of a global variable is certain not to call back into the library, as `("").gsub`
+            // could.
             let follows_global = |before: &Instruction| before.opcode == GETGLOBAL && before.a == b;
             is_builtin[a] = opcode == GETTABLE && self.code[..at].last().is_some_and(follows_global);
             at += 1;

@@ -1,8 +1,8 @@
 //! The Lua sandbox that runs scripts, with the libraries of Redis 7.0.
 //!
-//! [`Script::parse`] reads a script and [`run`] executes it. The script reaches data only through the caller's
-//! [`ScriptHost`]. A function library is a script too: its top-level code registers the functions that calls execute. That
-//! code runs again for each call, unless the library is stateless.
+//! [`Script::parse`] reads a script and [`run`] executes it. The script reaches data only through the
+//! caller's [`ScriptHost`]. A function library is a script too: its top-level code registers the functions
+//! that calls execute. That code runs again for each call, unless the library is stateless.
 
 mod bit;
 mod convert;

@@ -13,8 +13,8 @@ use crate::protocol::Value;
 const NO_WRITES: &str = "no-writes";
 /// The flag of a script that may run when memory is full.
 const ALLOW_OOM: &str = "allow-oom";
-/// The flags of scripts and functions. The last four request behaviour that Quorate has anyway, so they are ignored.
-/// `allow-key-locking` is Upstash's: it lets scripts on different keys run concurrently.
+/// The flags of scripts and functions. The last four request behaviour that Quorate has anyway, so they are
+/// ignored. `allow-key-locking` is Upstash's: it lets scripts on different keys run concurrently.
 pub(super) const FLAGS: [&str; 6] =
     [NO_WRITES, ALLOW_OOM, "allow-stale", "no-cluster", "allow-cross-slot-keys", "allow-key-locking"];
 /// Precedes the SHA-1 of a library, so that `EVALSHA` cannot name one.

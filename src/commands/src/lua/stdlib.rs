@@ -1,7 +1,7 @@
 //! Replacements for functions of Lua's standard library whose C versions can run for minutes in one call.
 //!
-//! The time limit cannot interrupt C code. `table.concat` may format millions of numbers, and the others may parse
-//! one huge numeric string thousands of times. Results and errors are those of Lua 5.1.
+//! The time limit cannot interrupt C code. `table.concat` may format millions of numbers, and the others may
+//! parse one huge numeric string thousands of times. Results and errors are those of Lua 5.1.
 
 use mlua::{Function, Lua, LuaString, Table, Value};
 
@@ -10,8 +10,8 @@ use super::library_helpers::{LuaCall, function, number, type_name};
 /// Parsing a string of up to this many bytes as a number is quick.
 const SHORT_STRING_BYTES: usize = 1000;
 
-/// Calls the C version of `string.format`. The arguments come in a table: the stack of a Rust function has 8,000
-/// slots, so it cannot pass on more than half as many directly.
+/// Calls the C version of `string.format`. The arguments come in a table: the stack of a Rust function has
+/// 8,000 slots, so it cannot pass on more than half as many directly.
 const CALL_FORMAT: &str = "
 local pcall, format, unpack = pcall, string.format, unpack
 return function(arguments, count) return pcall(format, unpack(arguments, 1, count)) end";

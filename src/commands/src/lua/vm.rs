@@ -42,8 +42,8 @@ const UNPACKED_MAX: i64 = 8_000;
 /// The maximum number of elements that `table.insert` may shift.
 const LIST_MAX: i64 = 10_000_000;
 
-/// The environment in which a script's commands are executed. `args` is a command's name and arguments, and is
-/// never empty.
+/// The environment in which a script's commands are executed. `args` is a command's name and arguments, and
+/// is never empty.
 pub trait ScriptHost: Any {
     /// Executes a command for `redis.call` or `redis.pcall`, and returns its reply or error.
     fn call(&mut self, args: &[Bytes]) -> Value;
@@ -69,7 +69,8 @@ struct Vm {
     compile: Function,
     /// The Lua function that calls a script in a fresh environment.
     run: Function,
-    /// The Lua function that executes the top-level code of a library, and returns the functions that it registers.
+    /// The Lua function that executes the top-level code of a library, and returns the functions that it
+    /// registers.
     register: Function,
     /// The compiled scripts by SHA-1. They are stored in Lua's registry, because Rust can reference only
     /// about 8,000 Lua values.
@@ -127,8 +128,8 @@ impl From<mlua::Error> for ScriptFailure {
     }
 }
 
-/// Runs a script on this thread until `time_limit`. Its reply must fit in `budget`. Lua's application data must own
-/// the host, so it is passed by value and returned.
+/// Runs a script on this thread until `time_limit`. Its reply must fit in `budget`. Lua's application data
+/// must own the host, so it is passed by value and returned.
 pub fn run<H: ScriptHost>(
     call: &ScriptCall,
     host: Box<H>,
@@ -159,7 +160,8 @@ pub fn check(script: &Script) -> Result<(), Value> {
     })
 }
 
-/// Compiles a function library and executes its top-level code, to find its functions. That code can reach no data.
+/// Compiles a function library and executes its top-level code, to find its functions. That code can reach no
+/// data.
 ///
 /// # Errors
 /// The error reply if the library is invalid, or exceeds a limit.
@@ -231,8 +233,8 @@ impl Vm {
         result
     }
 
-    /// Returns whether the VM is small enough to keep. Garbage is collected first: Lua lets it grow as large as the live
-    /// data, so a large library would otherwise be compiled again and again.
+    /// Returns whether the VM is small enough to keep. Garbage is collected first: Lua lets it grow as large
+    /// as the live data, so a large library would otherwise be compiled again and again.
     fn shrink_to_spare(&self) -> bool {
         let is_small = || self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX;
         is_small()
@@ -280,8 +282,8 @@ impl Vm {
         Err(function_library::registration_error(reason))
     }
 
-    /// Under a memory limit, mlua makes each allocation a protected call, which costs several times as much. The limit is
-    /// therefore lifted for strings that cannot reach it.
+    /// Under a memory limit, mlua makes each allocation a protected call, which costs several times as much.
+    /// The limit is therefore lifted for strings that cannot reach it.
     fn keys_and_arguments(&self, call: &ScriptCall) -> mlua::Result<(Option<Table>, Option<Table>)> {
         let strings = call.keys.iter().chain(&call.arguments);
         if strings.map(|string| STRING_OVERHEAD_BYTES + string.len()).sum::<usize>() <= SCRIPT_SPARE_BYTES_MAX
@@ -355,8 +357,9 @@ fn libraries(lua: &Lua) -> mlua::Result<Table> {
     Ok(libraries)
 }
 
-/// Returns the `os` library, which has only `os.clock`, as in Redis 7.4. Replicas receive a script's writes and do not run
-/// it, so a clock cannot make them diverge. The top-level code of a function library does not see it.
+/// Returns the `os` library, which has only `os.clock`, as in Redis 7.4. Replicas receive a script's writes
+/// and do not run it, so a clock cannot make them diverge. The top-level code of a function library does not
+/// see it.
 fn os_library(lua: &Lua) -> mlua::Result<Table> {
     let created = Instant::now();
     let os = lua.create_table()?;
@@ -364,8 +367,8 @@ fn os_library(lua: &Lua) -> mlua::Result<Table> {
     Ok(os)
 }
 
-/// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it is an
-/// error.
+/// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it
+/// is an error.
 fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Value, bool)> {
     let Some(mut running) = lua.app_data_mut::<RunningScript>() else {
         return Err(mlua::Error::runtime("no script is running"));

@@ -108,8 +108,8 @@ impl PieceEncoder {
         self.pending.is_empty()
     }
 
-    /// Continues with the elements of `part`, a part of an aggregate. For the first part, `total` is the number of
-    /// elements in all parts, and the aggregate's header is appended to `out`.
+    /// Continues with the elements of `part`, a part of an aggregate. For the first part, `total` is the
+    /// number of elements in all parts, and the aggregate's header is appended to `out`.
     pub fn add_part(&mut self, out: &mut BytesMut, part: Value, total: Option<usize>) {
         let is_resp3 = self.protocol == RespVersion::Resp3;
         let of_pairs =

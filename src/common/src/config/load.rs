@@ -107,8 +107,9 @@ pub fn load(
     load_with_origins(&[], file, env, flag).map(|(settings, _)| settings)
 }
 
-/// Reads the settings as [`load`] does, on top of those that were translated from Redis's configuration. Also returns
-/// the text and source of each setting, in the order of [`SETTINGS`]. The text of a secret is [`HIDDEN`].
+/// Reads the settings as [`load`] does, on top of those that were translated from Redis's configuration. Also
+/// returns the text and source of each setting, in the order of [`SETTINGS`]. The text of a secret is
+/// [`HIDDEN`].
 pub fn load_with_origins(
     from_redis: &[RawSetting],
     file: Option<&Path>,
@@ -183,7 +184,8 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
     Ok(())
 }
 
-/// TOML's message quotes the line with the error. If the file has a secret, only the number of that line is shown.
+/// TOML's message quotes the line with the error. If the file has a secret, only the number of that line is
+/// shown.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> LoadError {
     if !SETTINGS.iter().any(|setting| setting.is_secret() && text.contains(setting.name)) {
         return LoadError::Syntax { path: path.to_owned(), source };

@@ -71,7 +71,8 @@ pub struct Config {
     pub advertise_resp_cluster: Option<String>,
     /// The default read consistency of Redis connections.
     pub resp_consistency: Consistency,
-    /// Whether the pipelined writes of a Redis connection take effect in order even if they go to different groups.
+    /// Whether the pipelined writes of a Redis connection take effect in order even if they go to different
+    /// groups.
     pub ordered_pipelines: bool,
     /// The maximum number of concurrent connections on each of the two Redis ports.
     pub resp_connections: usize,
@@ -151,7 +152,8 @@ pub struct Config {
     /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
     /// cluster.
     pub bootstrap_expect: usize,
-    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes and the data size.
+    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes and the data
+    /// size.
     pub groups: u32,
     /// The replication factor of a new cluster: the number of voters per group.
     pub replication_factor: usize,
@@ -179,14 +181,15 @@ pub struct Config {
     pub snapshot_log: u64,
     /// Seconds after which a group with new entries takes a snapshot.
     pub snapshot_interval: u64,
-    /// The most snapshot bytes sent per second, to all followers combined. Below it, the rate adapts to client latency.
+    /// The most snapshot bytes sent per second, to all followers combined. Below it, the rate adapts to
+    /// client latency.
     pub snapshot_rate: u64,
     /// The time between two comparisons of all replicas, in ms. 0 disables them.
     pub verify_interval: u64,
     /// How long a client's request may take, in ms, unless it states its own timeout.
     pub request_timeout: u64,
-    /// The time after a write within which a tracking client receives the invalidation or is disconnected, in ms.
-    /// The book promises the default, so there is no flag. Tests on a busy machine need more.
+    /// The time after a write within which a tracking client receives the invalidation or is disconnected, in
+    /// ms. The book promises the default, so there is no flag. Tests on a busy machine need more.
     #[serde(skip)]
     pub tracking_timeout: u64,
     /// Replaces the time limit of scripts and transactions, in ms. It is for tests too, and has no flag.

@@ -1,8 +1,9 @@
 //! The defaults of `--id` and `--bootstrap-expect`, which depend on each other and on the data directory.
 //!
-//! A node that knows nothing of other nodes is a cluster of one. Any other node must not bootstrap by default,
-//! because two clusters would accept writes, and must not guess its id, because ids must be unique. With
-//! `--auto-id` the id is random, and the cluster rejects it in the unlikely case that it was used before.
+//! A node that knows nothing of other nodes is a cluster of one. Any other node must not bootstrap by
+//! default, because two clusters would accept writes, and must not guess its id, because ids must be unique.
+//! With `--auto-id` the id is random, and the cluster rejects it in the unlikely case that it was used
+//! before.
 
 use std::ops::Range;
 

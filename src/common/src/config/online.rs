@@ -1,7 +1,7 @@
 //! The settings that can change while the cluster runs (`docs/design/membership.md`). Pure.
 //!
-//! A value that is set for the cluster overrides the flag, variable or file of every node. Nodes store it as text, and parse it
-//! like a flag.
+//! A value that is set for the cluster overrides the flag, variable or file of every node. Nodes store it as
+//! text, and parse it like a flag.
 
 use std::collections::BTreeMap;
 
@@ -171,8 +171,8 @@ impl Capacity {
 
 /// Returns the configuration in effect on a node that was started with `own`.
 ///
-/// A node that was down during a change, or joined later, may be too small for a value. It then uses as much as it can. It ignores
-/// a setting that only a newer version has.
+/// A node that was down during a change, or joined later, may be too small for a value. It then uses as much
+/// as it can. It ignores a setting that only a newer version has.
 pub fn effective(own: &Config, overrides: &Overrides) -> Config {
     let mut settings = Settings { node: own.clone(), ..Settings::default() };
     for (name, text) in overrides {

@@ -1,8 +1,8 @@
 //! The resource plan: divides a node's memory and volume among its data and its buffers
 //! (`docs/design/resource-budgets.md`). Pure.
 //!
-//! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on it, so
-//! replicas on unequal machines stay identical.
+//! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on
+//! it, so replicas on unequal machines stay identical.
 
 use quorate_base::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
@@ -38,7 +38,8 @@ const RESERVE_FILE_BYTES: u64 = 4 * MIB;
 pub struct HostLimits {
     /// The memory of the container or the machine, in bytes.
     pub memory_bytes: Option<u64>,
-    /// The free space of the data directory's file system when the node started, plus what it already used, in bytes.
+    /// The free space of the data directory's file system when the node started, plus what it already used,
+    /// in bytes.
     pub volume_bytes: Option<u64>,
 }
 
@@ -69,7 +70,8 @@ pub struct MemoryPlan {
     pub append_bytes: u64,
     /// The change history of all groups.
     pub change_bytes: u64,
-    /// The keyspace events that wait for subscribers, and likewise the Pub/Sub messages that wait for one peer.
+    /// The keyspace events that wait for subscribers, and likewise the Pub/Sub messages that wait for one
+    /// peer.
     pub backlog_bytes: u64,
     /// The texts of the scripts that clients may call by their hash.
     pub script_cache_bytes: u64,
@@ -81,9 +83,11 @@ pub struct MemoryPlan {
     pub loading_groups: usize,
     /// The number of threads that load one snapshot.
     pub loading_threads: usize,
-    /// One batch of a replayed log or an imported file. It uses the buffers of the clients, who are not served yet.
+    /// One batch of a replayed log or an imported file. It uses the buffers of the clients, who are not
+    /// served yet.
     pub recovery_batch_bytes: u64,
-    /// The allocated memory above which writes wait for a snapshot to release the pages that they have copied.
+    /// The allocated memory above which writes wait for a snapshot to release the pages that they have
+    /// copied.
     pub heap_bytes_max: u64,
     /// The replaced data that a backup or a large read may retain.
     pub retained_bytes: u64,
@@ -97,8 +101,8 @@ impl MemoryPlan {
         let for_data = limit - PROCESS_BYTES - buffers;
         let data_bytes_max = whole_mib(for_data / (FRAGMENTATION_DIVISOR + 1) * FRAGMENTATION_DIVISOR);
         let memory_max = memory_max.min(data_bytes_max);
-        // The buffers are divided into 32 shares. The requests also get the memory that the data leaves unused, and
-        // exist twice: as the clients sent them, and as proposals.
+        // The buffers are divided into 32 shares. The requests also get the memory that the data leaves
+        // unused, and exist twice: as the clients sent them, and as proposals.
         let share = buffers / 32;
         let request_bytes = 7 * share + (data_bytes_max - memory_max) / 2;
         let log_cache_bytes = log_cache_bytes(memory_max);
@@ -195,8 +199,8 @@ impl DiskPlan {
         }
     }
 
-    /// Returns the data that fits on a volume if it is in one group. Several groups fit up to twice as much, because
-    /// they replace their snapshots one at a time.
+    /// Returns the data that fits on a volume if it is in one group. Several groups fit up to twice as much,
+    /// because they replace their snapshots one at a time.
     pub fn data_bytes_max(&self, volume_bytes: u64) -> u64 {
         volume_bytes.saturating_sub(self.overhead_bytes) / DISK_BYTES_PER_DATA_BYTE
     }
@@ -218,7 +222,8 @@ impl DiskPlan {
 }
 
 impl HostLimits {
-    /// Checks that a node can start. One that already has data starts on any volume, because it may still serve reads.
+    /// Checks that a node can start. One that already has data starts on any volume, because it may still
+    /// serve reads.
     ///
     /// # Errors
     /// A message for the user that names the minimum.

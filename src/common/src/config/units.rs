@@ -1,8 +1,8 @@
 //! Parsing of sizes and durations such as `64MiB` and `50ms`.
 //!
-//! [`strict_duration`] accepts only an integer that is directly followed by a lowercase unit. The functions for
-//! settings and flags also ignore case and whitespace, and accept `0` without a unit. Sizes have the units of
-//! `redis.conf`: `1k` is 1000 bytes, and `1kb` is 1024, like `1KiB`.
+//! [`strict_duration`] accepts only an integer that is directly followed by a lowercase unit. The functions
+//! for settings and flags also ignore case and whitespace, and accept `0` without a unit. Sizes have the
+//! units of `redis.conf`: `1k` is 1000 bytes, and `1kb` is 1024, like `1KiB`.
 
 use std::time::Duration;
 

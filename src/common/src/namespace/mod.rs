@@ -242,7 +242,8 @@ pub struct LoaderSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub refresh_ms: Option<u64>,
-    /// If the cache is unavailable or full, reads are served by the origin and nothing is stored. By default they fail.
+    /// If the cache is unavailable or full, reads are served by the origin and nothing is stored. By default
+    /// they fail.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fail_open: bool,
 }
@@ -304,8 +305,8 @@ impl LoaderSettings {
     }
 }
 
-/// The smallest memory quota that the CLI and the HTTP API accept. A smaller one is almost certainly a missing
-/// unit, and would evict every key.
+/// The smallest memory quota that the CLI and the HTTP API accept. A smaller one is almost certainly a
+/// missing unit, and would evict every key.
 pub const MEMORY_QUOTA_MIN: u64 = 1 << 20;
 
 const NUMERIC_LIMITS: [(&str, u64); 8] = [

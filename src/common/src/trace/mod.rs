@@ -1,8 +1,8 @@
 //! Observability other than metrics: the log filter, request tracing across the cluster, and the slow log.
 //!
 //! The CLI, the protocol adapters, the node and its groups use this module. It depends on none of them. While
-//! tracing is disabled, a RESP request causes no allocation here: its timings are recorded in place, and no spans
-//! are created.
+//! tracing is disabled, a RESP request causes no allocation here: its timings are recorded in place, and no
+//! spans are created.
 
 pub mod log_filter;
 #[cfg(feature = "otlp")]

@@ -1,7 +1,8 @@
 //! Per-request statistics, stored in a task-local: what the request accesses and how long each step took.
 //!
-//! A protocol adapter wraps each request in [`with_context`], or a whole connection in [`scope`]. Lower layers then call [`record`] without needing an
-//! extra argument. Statistics recorded from other tasks are dropped, which is harmless.
+//! A protocol adapter wraps each request in [`with_context`], or a whole connection in [`scope`]. Lower
+//! layers then call [`record`] without needing an extra argument. Statistics recorded from other tasks are
+//! dropped, which is harmless.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
 //! The slow log. It retains the most recent slow operations and writes each to the process log, subject to a
 //! rate limit.
 //!
-//! Values are never retained or logged. A key is shown only to callers that may read it, and is written to the process
-//! log only if that is enabled. The number of retained entries is limited.
+//! Values are never retained or logged. A key is shown only to callers that may read it, and is written to
+//! the process log only if that is enabled. The number of retained entries is limited.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -40,7 +40,8 @@ pub struct SlowLogEntry {
     /// The name that the client set with `CLIENT SETNAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_name: Option<String>,
-    /// The kind of HTTP request, or the Redis command. A batch is named after its first command, or `exec` if it has one.
+    /// The kind of HTTP request, or the Redis command. A batch is named after its first command, or `exec` if
+    /// it has one.
     pub operation: String,
     /// The SHA-1 digest of the script, or the name of the function.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,7 +93,8 @@ impl LoggedKey {
     }
 }
 
-/// A slow request as a node retains it. The key is separate, because not every reader of the slow log may see it.
+/// A slow request as a node retains it. The key is separate, because not every reader of the slow log may see
+/// it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SlowRequest {
     /// The entry, without its key.
@@ -189,8 +191,8 @@ struct SlowLogState {
 }
 
 impl SlowLog {
-    /// Creates a slow log for operations that take `threshold_ms` or longer. 0 disables it. `logs_keys` lets keys
-    /// into the process log.
+    /// Creates a slow log for operations that take `threshold_ms` or longer. 0 disables it. `logs_keys` lets
+    /// keys into the process log.
     pub fn new(node: NodeId, threshold_ms: u64, logs_keys: bool) -> Self {
         let log = Self {
             node,

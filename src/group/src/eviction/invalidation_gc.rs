@@ -1,9 +1,9 @@
 //! Garbage collection of invalidated entries, and then of the invalidations themselves.
 //!
 //! Invalidated entries are already invisible, so the leader scans the map incrementally and evicts those it
-//! finds. An invalidation is dropped once a full scan finds nothing, but not while an older fill lease exists: a
-//! value fetched before the invalidation must not be written after it. A lease can be renewed without end, so old
-//! leases are revoked before they let the table of invalidations fill up.
+//! finds. An invalidation is dropped once a full scan finds nothing, but not while an older fill lease
+//! exists: a value fetched before the invalidation must not be written after it. A lease can be renewed
+//! without end, so old leases are revoked before they let the table of invalidations fill up.
 
 use parking_lot::Mutex;
 use quorate_state::command::{Command, Evict, PurgeInvalidations};

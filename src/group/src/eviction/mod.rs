@@ -49,7 +49,8 @@ pub struct GroupQuotas {
     pub eviction: EvictionPolicy,
     /// The namespaces with settings of their own.
     pub namespaces: BTreeMap<NamespaceId, GroupNamespaceQuota>,
-    /// The namespaces in which mirrors store their stamps, each with the namespace whose memory quota they count towards.
+    /// The namespaces in which mirrors store their stamps, each with the namespace whose memory quota they
+    /// count towards.
     pub stamp_owners: BTreeMap<NamespaceId, NamespaceId>,
 }
 
@@ -101,13 +102,15 @@ impl GroupQuotas {
         self.companions(owner).map(|namespace| map.quota_usage(namespace).bytes).sum()
     }
 
-    /// Returns the usage that counts towards the quotas of a namespace. Its companions count as bytes, but not as keys.
+    /// Returns the usage that counts towards the quotas of a namespace. Its companions count as bytes, but
+    /// not as keys.
     fn usage(&self, map: &TtlMap, owner: NamespaceId) -> Usage {
         let own = map.quota_usage(owner);
         Usage { bytes: own.bytes + self.companion_bytes(map, owner), ..own }
     }
 
-    /// Returns from which namespace to evict for the quota of `owner`: the largest that may have evictable keys.
+    /// Returns from which namespace to evict for the quota of `owner`: the largest that may have evictable
+    /// keys.
     fn evicted_for(&self, map: &TtlMap, owner: NamespaceId) -> Option<NamespaceId> {
         let usages =
             self.companions(owner).chain([owner]).map(|namespace| (namespace, map.quota_usage(namespace)));
@@ -202,15 +205,16 @@ pub(crate) struct Evictor {
     quotas: RwLock<Arc<GroupQuotas>>,
     /// Access frequencies, tracked once the group is close to its quotas.
     frequency: RwLock<Option<Arc<FrequencyTable>>>,
-    /// On a follower that tracks access frequencies, the positions of the keys read since the last request for a read
-    /// index. The exchange of whole tables would inform the leader too late.
+    /// On a follower that tracks access frequencies, the positions of the keys read since the last request
+    /// for a read index. The exchange of whole tables would inform the leader too late.
     unreported: Arc<Mutex<Vec<u64>>>,
     has_quotas: AtomicBool,
     evicts: AtomicBool,
     is_near: AtomicBool,
     is_over: AtomicBool,
     is_far_over: AtomicBool,
-    /// The exceeded quotas for which the last search found no evictable key: a namespace's, or `None` for the group's.
+    /// The exceeded quotas for which the last search found no evictable key: a namespace's, or `None` for the
+    /// group's.
     stuck: Mutex<BTreeSet<Option<NamespaceId>>>,
     /// Whether a namespace that cannot evict may have reached its quota.
     has_full_namespace: AtomicBool,
@@ -367,7 +371,8 @@ impl Evictor {
         let mut victims = Vec::new();
         let mut stuck = BTreeSet::new();
         for (namespace, excess) in quotas.excesses(map, frequency.bytes()) {
-            // The sample grows with the excess. While nothing is evictable, each write would pay for the largest one.
+            // The sample grows with the excess. While nothing is evictable, each write would pay for the
+            // largest one.
             let was_stuck = self.stuck.lock().contains(&namespace);
             if was_stuck && sample::evictable(map, &quotas, namespace, EVICTION_SAMPLE).is_empty() {
                 stuck.insert(namespace);

@@ -1,4 +1,5 @@
-//! Enforces the quotas of namespaces that cannot evict: the leader refuses writes that would add to a full one.
+//! Enforces the quotas of namespaces that cannot evict: the leader refuses writes that would add to a full
+//! one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

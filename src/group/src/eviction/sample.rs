@@ -24,8 +24,8 @@ pub(super) fn evictable(
     };
     let mut found = sample(map, namespace, size);
     found.retain(is_evictable);
-    // Most keys are not evictable, so search where the others are: among those with a deadline, and in the namespaces
-    // that evict any key.
+    // Most keys are not evictable, so search where the others are: among those with a deadline, and in the
+    // namespaces that evict any key.
     if found.len() < size / 2 && all.keys as usize > size {
         let expiring = map.view().expiring_candidates(size.max(EVICTION_PROBES_MIN), random::bits64);
         found.extend(expiring.filter(is_evictable).take(size));

@@ -1,9 +1,9 @@
 //! Detects that a replica has committed entries which its leader lacks (`docs/design/recovery.md`).
 //!
-//! Raft rules this out only while no majority forgets what it has acknowledged. A majority may forget after a power loss
-//! in a weaker replication mode, or when an old disk image is restored. openraft would then overwrite the entries,
-//! although this replica may have their last copy. So no message of such a leader reaches openraft, and the node closes
-//! the replica.
+//! Raft rules this out only while no majority forgets what it has acknowledged. A majority may forget after a
+//! power loss in a weaker replication mode, or when an old disk image is restored. openraft would then
+//! overwrite the entries, although this replica may have their last copy. So no message of such a leader
+//! reaches openraft, and the node closes the replica.
 
 use std::sync::OnceLock;
 
@@ -24,7 +24,8 @@ pub struct Divergence {
     pub last_index: u64,
     /// The version of the replica's map.
     pub version: u64,
-    /// Whether one of the entries was synced before it was acknowledged. A power loss cannot explain its loss.
+    /// Whether one of the entries was synced before it was acknowledged. A power loss cannot explain its
+    /// loss.
     pub has_synced_entry: bool,
 }
 
@@ -46,8 +47,8 @@ impl DivergenceCheck {
         self.lost.get().is_some()
     }
 
-    /// Compares what the replica has committed with entries of a leader. `own_entry` returns the replica's entry at an
-    /// index, unless it is purged. Returns whether the replica has diverged.
+    /// Compares what the replica has committed with entries of a leader. `own_entry` returns the replica's
+    /// entry at an index, unless it is purged. Returns whether the replica has diverged.
     pub(crate) fn compare(
         &self,
         committed: Option<LogId>,
@@ -67,16 +68,17 @@ impl DivergenceCheck {
     }
 }
 
-/// Returns whether a log that contains `entry` cannot contain `committed`, given that leader ids never decrease along
-/// a log.
+/// Returns whether a log that contains `entry` cannot contain `committed`, given that leader ids never
+/// decrease along a log.
 fn contradicts(entry: LogId, committed: LogId) -> bool {
     (entry.index <= committed.index && entry.leader_id > committed.leader_id)
         || (entry.index >= committed.index && entry.leader_id < committed.leader_id)
 }
 
 impl Leadership {
-    /// Returns whether the history of an offered snapshot contradicts this replica's applied entries. That is a
-    /// divergence only if this replica follows the sender, which may otherwise be the one that has diverged.
+    /// Returns whether the history of an offered snapshot contradicts this replica's applied entries. That is
+    /// a divergence only if this replica follows the sender, which may otherwise be the one that has
+    /// diverged.
     pub(crate) fn rejects(&self, offer: &Offer) -> bool {
         let Some(applied) = self.progress.last() else { return false };
         let mut entries = offer.leaderships.first_entries().chain(offer.meta.last_log_id);
@@ -86,8 +88,9 @@ impl Leadership {
         self.divergence.compare(Some(applied), |_| None, entries)
     }
 
-    /// Returns whether an append contradicts this replica's committed entries. `first_index` is where its sender's
-    /// leadership begins, which shows a divergence even if the leader has purged the entries that differ.
+    /// Returns whether an append contradicts this replica's committed entries. `first_index` is where its
+    /// sender's leadership begins, which shows a divergence even if the leader has purged the entries that
+    /// differ.
     pub(crate) async fn diverges_from(
         &self,
         append: &AppendEntriesRequest<TypeConfig>,
@@ -117,7 +120,8 @@ impl Leadership {
         let mut entries: Vec<LogId> = append.entries.iter().map(|entry| entry.log_id).collect();
         entries.extend(append.prev_log_id.into_iter().chain(append.leader_commit));
         entries.extend(first_index.map(|index| LogId { leader_id: vote.leader_id, index }));
-        // A voter with a restored disk can win a term for the second time, and then begins it at another index.
+        // A voter with a restored disk can win a term for the second time, and then begins it at another
+        // index.
         if let Some(before) = first_index.and_then(|index| log_ids.get(index.checked_sub(1)?))
             && before.leader_id == vote.leader_id
         {
@@ -138,8 +142,8 @@ mod tests {
         LogId { leader_id: LeaderId { term, node_id: 1 }, index }
     }
 
-    /// Returns the first lost index of a replica that has purged entries 0 to 4, and has entries 5 to 7 of term 2 and
-    /// 8 to 12 of term 4, of which entry 10 is committed.
+    /// Returns the first lost index of a replica that has purged entries 0 to 4, and has entries 5 to 7 of
+    /// term 2 and 8 to 12 of term 4, of which entry 10 is committed.
     fn first_lost(entries: &[LogId]) -> Option<u64> {
         let check = DivergenceCheck::default();
         let own_entry = |index| (5..=12).contains(&index).then(|| id(if index < 8 { 2 } else { 4 }, index));

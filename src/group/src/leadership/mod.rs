@@ -109,8 +109,8 @@ impl Leadership {
         self.newest_term.fetch_max(leader.term, Ordering::Relaxed);
     }
 
-    /// Returns whether the group has a newer leader than openraft reports. openraft stores a vote before it does
-    /// anything else, so it keeps reporting the old one for as long as the disk does not respond.
+    /// Returns whether the group has a newer leader than openraft reports. openraft stores a vote before it
+    /// does anything else, so it keeps reporting the old one for as long as the disk does not respond.
     pub(crate) fn is_outdated(&self, metrics: &GroupMetrics) -> bool {
         self.newest_term.load(Ordering::Relaxed) > metrics.vote.leader_id.term
     }
@@ -132,8 +132,8 @@ impl Leadership {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
-    /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With one
-    /// heartbeat in flight, this happens regularly once the round trip exceeds half of the lease.
+    /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With
+    /// one heartbeat in flight, this happens regularly once the round trip exceeds half of the lease.
     pub(crate) async fn await_lease(&self) {
         let lease = self.lease();
         let round_trip = self.transport.longest_round_trip();
@@ -172,8 +172,8 @@ impl Leadership {
     }
 }
 
-/// Returns the leader that a replica's vote names. A removed leader steps down but keeps its vote, which names
-/// it until another leader is elected.
+/// Returns the leader that a replica's vote names. A removed leader steps down but keeps its vote, which
+/// names it until another leader is elected.
 pub(crate) fn led_by(metrics: &GroupMetrics) -> Option<NodeId> {
     metrics.current_leader.filter(|&leader| leader != metrics.id || metrics.state == ServerState::Leader)
 }
@@ -182,8 +182,8 @@ pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>])
     voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }
 
-/// The term in which this replica, as the leader, has been unable to commit for a while, or else 0. Its appends report
-/// that to the followers, which would otherwise take its heartbeats for a sign of health.
+/// The term in which this replica, as the leader, has been unable to commit for a while, or else 0. Its
+/// appends report that to the followers, which would otherwise take its heartbeats for a sign of health.
 #[derive(Debug, Default)]
 pub(crate) struct QuorumLoss(AtomicU64);
 

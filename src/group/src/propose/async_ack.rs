@@ -30,7 +30,8 @@ use crate::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
 pub(crate) struct AsyncWrites {
     leadership: Leadership,
     backlog: Mutex<Backlog>,
-    /// Whether all acknowledged bytes are settled. It changes under the backlog lock, which reads need not take.
+    /// Whether all acknowledged bytes are settled. It changes under the backlog lock, which reads need not
+    /// take.
     is_settled: AtomicBool,
     settled: Notify,
     finished: Notify,

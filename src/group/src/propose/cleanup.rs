@@ -1,8 +1,8 @@
-//! Carried clean-up: the `Finish` and `Forget` commands of cross-group transactions wait in the proposal queue for other
-//! commands, and share their log entry (`docs/design/transactions.md`).
+//! Carried clean-up: the `Finish` and `Forget` commands of cross-group transactions wait in the proposal
+//! queue for other commands, and share their log entry (`docs/design/transactions.md`).
 //!
-//! The queue is in log order, so a write need not wait for a lock whose `Finish` is queued: it is applied after that.
-//! Each remains a proposal of its own, so clean-up never waits or fails with its carrier.
+//! The queue is in log order, so a write need not wait for a lock whose `Finish` is queued: it is applied
+//! after that. Each remains a proposal of its own, so clean-up never waits or fails with its carrier.
 
 use std::collections::BTreeSet;
 

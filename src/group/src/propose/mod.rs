@@ -1,6 +1,7 @@
 //! The proposal batcher: packs queued commands into Raft entries.
 //!
-//! The number of entries in flight is limited, so the batches of all nodes accumulate while those are replicated.
+//! The number of entries in flight is limited, so the batches of all nodes accumulate while those are
+//! replicated.
 //!
 //! After [`ProposeError::Unknown`] a proposal may have been appended; after any other error it was not. A
 //! batch is never proposed twice.
@@ -82,10 +83,11 @@ pub struct Batch {
     encoded_here: bool,
     /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
     pub is_txn_step: bool,
-    /// Whether this is the prepare of a round of cross-group writes, which others probably follow without a gap.
+    /// Whether this is the prepare of a round of cross-group writes, which others probably follow without a
+    /// gap.
     pub is_round: bool,
-    /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes wait until their
-    /// deadline.
+    /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes
+    /// wait until their deadline.
     pub patience: Option<Duration>,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
@@ -133,12 +135,14 @@ impl Batch {
         }
     }
 
-    /// Returns whether this contains the writes of several requests. It is then refused instead of waiting for a key.
+    /// Returns whether this contains the writes of several requests. It is then refused instead of waiting
+    /// for a key.
     pub fn is_joined(&self) -> bool {
         !self.request_starts.is_empty()
     }
 
-    /// Returns whether this consists of `Finish` and `Forget` commands, which wait for another batch to share its entry.
+    /// Returns whether this consists of `Finish` and `Forget` commands, which wait for another batch to share
+    /// its entry.
     pub fn is_cleanup(&self) -> bool {
         is_cleanup(&self.commands)
     }
@@ -296,8 +300,8 @@ impl Batcher {
             return Err(ProposeError::QueueFull);
         };
         if batch.is_round {
-            // The round may lock the same keys again. A write that counted on their release would be rejected by every
-            // round, and never get a place in their queues.
+            // The round may lock the same keys again. A write that counted on their release would be rejected
+            // by every round, and never get a place in their queues.
             self.cleanup.finishing().clear();
         }
         let finished = batch.is_cleanup().then(|| finished_by(&batch));
@@ -538,7 +542,8 @@ impl BatchWorker {
         evictor.is_over().then(|| evictor.select_victims(&self.leadership.map.read())).flatten()
     }
 
-    /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are applied.
+    /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are
+    /// applied.
     fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut commands = 0;
         let mut bytes = 0;
@@ -553,8 +558,9 @@ impl BatchWorker {
                 break;
             }
         }
-        // A command that follows a large reply in its entry is rejected and retried by its caller. An acknowledged
-        // write has no caller any more, so it goes first. It overtakes only writes that are still concurrent with it.
+        // A command that follows a large reply in its entry is rejected and retried by its caller. An
+        // acknowledged write has no caller any more, so it goes first. It overtakes only writes that are
+        // still concurrent with it.
         taken.sort_by_key(|proposal| !proposal.ticket.is_acknowledged());
         taken
     }

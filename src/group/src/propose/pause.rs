@@ -1,7 +1,8 @@
-//! Pauses a leader's log, so that a backup can observe all groups at one moment (`docs/design/backups-and-imports.md`).
+//! Pauses a leader's log, so that a backup can observe all groups at one moment
+//! (`docs/design/backups-and-imports.md`).
 //!
-//! A pause only gives progress. It ends automatically and does not bind the next leader, so the backup validates that
-//! the log has not grown.
+//! A pause only gives progress. It ends automatically and does not bind the next leader, so the backup
+//! validates that the log has not grown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -119,8 +120,8 @@ impl Group {
         gate.changed.notify_waiters();
     }
 
-    /// Returns a frozen view of the map at `index`, if a quorum confirms that the group had committed no later
-    /// entry when this was called.
+    /// Returns a frozen view of the map at `index`, if a quorum confirms that the group had committed no
+    /// later entry when this was called.
     pub async fn view_if_still_at(&self, index: u64) -> Option<TtlMap> {
         let has_applied = self.leadership.progress.index() >= Some(index);
         let view = self.map().read().frozen_view();

@@ -1,7 +1,7 @@
 //! Limits the entries that a leader has in flight.
 //!
-//! Many small entries may be in flight, so that a write never waits for an earlier sync before its own. Their total
-//! size stays that of two full ones, on which eviction and the memory limit rely.
+//! Many small entries may be in flight, so that a write never waits for an earlier sync before its own. Their
+//! total size stays that of two full ones, on which eviction and the memory limit rely.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ impl Window {
         self.in_flight.lock().entries == 0
     }
 
-    /// Waits until another entry may be proposed. Short commands can store a lot, so each entry in flight is assumed
-    /// to generate as many bytes as `generated_bytes` returns.
+    /// Waits until another entry may be proposed. Short commands can store a lot, so each entry in flight is
+    /// assumed to generate as many bytes as `generated_bytes` returns.
     pub(super) async fn await_space(&self, generated_bytes: impl Fn() -> usize) {
         loop {
             let Size { entries, commands, bytes } = *self.in_flight.lock();

@@ -1,9 +1,10 @@
-//! Follower reads: a follower obtains a read index from the leader, applies it, and then reads its own map (Raft
-//! dissertation, section 6.4). The node sends the requests; this module is what both replicas do with them.
+//! Follower reads: a follower obtains a read index from the leader, applies it, and then reads its own map
+//! (Raft dissertation, section 6.4). The node sends the requests; this module is what both replicas do with
+//! them.
 //!
-//! The leader confirms its leadership as it does for a read of its own, and responds with the last entry that it has
-//! applied and with its clock. The index is a whole log id, because after a power loss a follower may have applied
-//! another entry at the same index.
+//! The leader confirms its leadership as it does for a read of its own, and responds with the last entry that
+//! it has applied and with its clock. The index is a whole log id, because after a power loss a follower may
+//! have applied another entry at the same index.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,8 +24,8 @@ use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndexRequest {
     proof: LeadershipProof,
-    /// The positions of the keys that the follower has read since its last request. The leader needs them to select
-    /// eviction victims.
+    /// The positions of the keys that the follower has read since its last request. The leader needs them to
+    /// select eviction victims.
     read_positions: Vec<u64>,
 }
 
@@ -57,7 +58,8 @@ impl Reads {
         ReadIndexRequest { proof, read_positions: self.leadership.applied.evictor.take_unreported_reads() }
     }
 
-    /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in time.
+    /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in
+    /// time.
     pub async fn serve_read_index(self: &Arc<Self>, request: &ReadIndexRequest) -> Option<ReadIndex> {
         // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
         if self.status.leader() != Some(self.node) {
@@ -73,8 +75,8 @@ impl Reads {
         Some(ReadIndex { term, node_id, index: last.index, time_ms: self.leadership.now_ms() })
     }
 
-    /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have sent.
-    /// The leader's own message may come up to [`crate::limits::COMMIT_DELAY_MAX`] later.
+    /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have
+    /// sent. The leader's own message may come up to [`crate::limits::COMMIT_DELAY_MAX`] later.
     pub fn learn_commit(&self, read_index: &ReadIndex) {
         let committed = read_index.log_id();
         let LeaderId { term, node_id } = committed.leader_id;
@@ -108,8 +110,9 @@ impl Reads {
         is_applied
     }
 
-    /// Returns whether reads should not wait for this replica, because it is installing a snapshot, has not stored
-    /// its vote for a new leader, or has still not applied the index for which an earlier read waited in vain.
+    /// Returns whether reads should not wait for this replica, because it is installing a snapshot, has not
+    /// stored its vote for a new leader, or has still not applied the index for which an earlier read waited
+    /// in vain.
     pub fn is_lagging(&self) -> bool {
         let missed = self.missed_read_index.load(Ordering::Relaxed);
         self.leadership.progress.index().is_none_or(|applied| applied < missed)

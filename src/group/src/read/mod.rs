@@ -1,16 +1,17 @@
 //! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Rounds** (Raft dissertation, section 6.4). A round proves that a majority had not voted for a later leader at the
-//! time of the read. The leader asks the voters which leader they follow, and each replica reports its state from after
-//! the client's request. All therefore query their Raft core, because openraft's metrics may be stale. Once the entries of
-//! earlier terms are applied, the leader's commit index then covers every write acknowledged before the read.
+//! **Rounds** (Raft dissertation, section 6.4). A round proves that a majority had not voted for a later
+//! leader at the time of the read. The leader asks the voters which leader they follow, and each replica
+//! reports its state from after the client's request. All therefore query their Raft core, because openraft's
+//! metrics may be stale. Once the entries of earlier terms are applied, the leader's commit index then covers
+//! every write acknowledged before the read.
 //!
-//! One round serves every read of a [batch](quorate_common::batching). A read never joins a round in flight, because a
-//! write that precedes the read may be newer than that round's index. It starts another one. openraft's own rounds would
-//! wait for the heartbeats in flight, so they are used only to renew a lease.
+//! One round serves every read of a [batch](quorate_common::batching). A read never joins a round in flight,
+//! because a write that precedes the read may be newer than that round's index. It starts another one.
+//! openraft's own rounds would wait for the heartbeats in flight, so they are used only to renew a lease.
 //!
-//! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request for a read
-//! index includes the term in which its sender follows that leader, which saves the round.
+//! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request for
+//! a read index includes the term in which its sender follows that leader, which saves the round.
 
 pub(crate) mod follower;
 pub(crate) mod replica_query;
@@ -132,8 +133,8 @@ impl Reads {
         self.read_index_requests.load(Ordering::Relaxed)
     }
 
-    /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader only. With
-    /// `lease`, a valid leader lease replaces the round.
+    /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader
+    /// only. With `lease`, a valid leader lease replaces the round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
         self.read_index_requests.fetch_add(1, Ordering::Relaxed);
         self.batcher.async_writes.await_settled().await;
@@ -298,8 +299,8 @@ impl Reads {
         proof == LeadershipProof::Lease && self.can_read_by_lease() || self.is_only_member()
     }
 
-    /// Returns whether this leader is a quorum alone, and has applied every acknowledged write. The metrics may be
-    /// stale, but a node is promoted only after they have shown it as a learner.
+    /// Returns whether this leader is a quorum alone, and has applied every acknowledged write. The metrics
+    /// may be stale, but a node is promoted only after they have shown it as a learner.
     fn is_only_member(&self) -> bool {
         let is_alone = |metrics: &crate::GroupMetrics| {
             let members = &metrics.membership_config;
@@ -328,7 +329,8 @@ impl Reads {
         execution.complete(self.within(deadline, round).await);
     }
 
-    /// Ends an attempt at the deadline or after [`READ_ATTEMPT_MAX`], because the group may have another leader by then.
+    /// Ends an attempt at the deadline or after [`READ_ATTEMPT_MAX`], because the group may have another
+    /// leader by then.
     async fn within<T>(
         &self,
         deadline: Instant,
@@ -347,8 +349,8 @@ impl Reads {
         (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
     }
 
-    /// Returns whether this replica and `follower` form a majority that confirms this replica's leadership. If so, waits
-    /// until the commit index is applied.
+    /// Returns whether this replica and `follower` form a majority that confirms this replica's leadership.
+    /// If so, waits until the commit index is applied.
     async fn confirm_with_follower(&self, follower: Follower) -> Result<bool, ReadIndexError> {
         self.batcher.async_writes.await_settled().await;
         let leader = LeaderId { term: follower.term, node_id: self.node };
@@ -372,8 +374,8 @@ fn stopping() -> ReadIndexError {
     ReadIndexError::NoQuorum("the group is stopping".into())
 }
 
-/// Runs a round of heartbeats, which renews a lease. They may have to wait for those in flight, so it takes up to two
-/// round trips.
+/// Runs a round of heartbeats, which renews a lease. They may have to wait for those in flight, so it takes
+/// up to two round trips.
 pub(crate) async fn heartbeat_round(raft: &Raft, round_trip: Duration) -> ReadIndexResult {
     let timeout = Duration::from_millis(raft.config().election_timeout_max) + 2 * round_trip;
     read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout)).await

@@ -119,9 +119,9 @@ impl Reads {
         Box::pin(self.within(deadline, self.read_when_ready(query, now_ms))).await
     }
 
-    /// Executes reads of keys without waiting, and converts each entry with `to_result`, which also gets the map and the
-    /// time. Returns the results of the leading reads: none if [`Self::read`] would have to wait. Without a `proof`, the reads may
-    /// be stale.
+    /// Executes reads of keys without waiting, and converts each entry with `to_result`, which also gets the
+    /// map and the time. Returns the results of the leading reads: none if [`Self::read`] would have to wait.
+    /// Without a `proof`, the reads may be stale.
     #[inline]
     pub fn read_at_once<R: KeyRead, T>(
         &self,
@@ -178,8 +178,8 @@ impl Reads {
     }
 
     /// Tries to execute a read that started at `now_ms` by the leader's clock. Transactions prepared later
-    /// take effect after a read of one key. A read of several keys must await them, because another of its keys may
-    /// already have a write that followed their commit.
+    /// take effect after a read of one key. A read of several keys must await them, because another of its
+    /// keys may already have a write that followed their commit.
     fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
         let map = self.leadership.map.read();
         let undecided_ms = undecided_since(&map, query, now_ms);
@@ -195,9 +195,9 @@ impl Reads {
         self.read_unless_due(&map, query, now_ms).map_or(ReadAttempt::NeedsTick, ReadAttempt::Ready)
     }
 
-    /// Executes a linearizable read on a follower that has applied a read index, with which the leader reported the
-    /// time `now_ms`. Returns `None` if the read must be forwarded: a key is locked or due, the map was dropped to
-    /// install a snapshot, or this replica no longer has the requested changes.
+    /// Executes a linearizable read on a follower that has applied a read index, with which the leader
+    /// reported the time `now_ms`. Returns `None` if the read must be forwarded: a key is locked or due, the
+    /// map was dropped to install a snapshot, or this replica no longer has the requested changes.
     pub fn read_as_follower(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
         let map = self.leadership.map.read();
         if self.leadership.progress.index().is_none() || undecided_since(&map, query, now_ms).is_some() {
@@ -206,7 +206,8 @@ impl Reads {
         self.read_unless_due(&map, query, now_ms).filter(|result| result.output != QueryOutput::Changes(None))
     }
 
-    /// Executes a query, unless its result depends on a deadline that has passed at `now_ms` and has yet to take effect.
+    /// Executes a query, unless its result depends on a deadline that has passed at `now_ms` and has yet to
+    /// take effect.
     fn read_unless_due(
         &self,
         map: &TtlMap,
@@ -319,8 +320,9 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
         return None;
     }
     let since = |key: &Key| map.view().undecided_since(key, now_ms);
-    // `WATCH` reads metadata. A commit makes the missing keys of its slots count as changed, so such a read waits for
-    // the earlier transactions there, which may have been acknowledged already. Each slot is examined only once.
+    // `WATCH` reads metadata. A commit makes the missing keys of its slots count as changed, so such a read
+    // waits for the earlier transactions there, which may have been acknowledged already. Each slot is
+    // examined only once.
     let mut slots = BTreeSet::new();
     let mut since_for_watch = |key: &Key, part: &ValuePart| {
         let is_needed = matches!(part, ValuePart::Metadata)
@@ -340,7 +342,8 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
     }
 }
 
-/// Returns the earliest deadline that has passed at `now_ms`, and that a log entry must apply before a query is executed.
+/// Returns the earliest deadline that has passed at `now_ms`, and that a log entry must apply before a query
+/// is executed.
 fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
     match query {
         GroupQuery::Keys(keys) => keys_due_since(map, keys.iter().map(KeyRead::key), now_ms),
@@ -348,7 +351,8 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
         GroupQuery::Count(_) => {
             map.next_deadline().filter(|&deadline| deadline <= now_ms && map.time_ms() < now_ms)
         }
-        // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick applies it.
+        // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick
+        // applies it.
         GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
 }

@@ -1,8 +1,8 @@
 //! Inbound Raft RPCs of one replica.
 //!
 //! Appends keep their arrival order and are pipelined: Raft receives the next one while earlier ones wait for
-//! the disk. [`VoteHoldOff`] and [`Election`] can make the replica reject votes. The latter also permits votes
-//! that openraft would reject because of a lease that was never requested.
+//! the disk. [`VoteHoldOff`] and [`Election`] can make the replica reject votes. The latter also permits
+//! votes that openraft would reject because of a lease that was never requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +115,8 @@ impl Inbound {
     }
 
     /// Returns how long ago the last append of a leader arrived. Returns `None` if none has
-    /// arrived since the start, if another leader followed, or if the leader has reported that it cannot commit.
+    /// arrived since the start, if another leader followed, or if the leader has reported that it cannot
+    /// commit.
     pub(crate) fn silence_of(&self, leader: NodeId) -> Option<Duration> {
         let last_append = self.last_append_of(leader)?;
         (!last_append.lacks_quorum).then(|| last_append.at.elapsed())

@@ -94,8 +94,8 @@ impl FollowerAppends {
 /// Latency and failure statistics of the appends to one follower.
 #[derive(Debug, Clone)]
 pub struct PeerAppends {
-    /// Latencies of the appends that got a response, in seconds. Empty appends are excluded, since they do not
-    /// wait for the disk.
+    /// Latencies of the appends that got a response, in seconds. Empty appends are excluded, since they do
+    /// not wait for the disk.
     pub times: Histogram,
     /// The number of appends without a usable response: not sent, lost, refused or malformed.
     pub failed: u64,
@@ -214,8 +214,8 @@ impl GroupClient {
         wire::decode(result?, messages::append_response).map_err(malformed)
     }
 
-    /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it. After an attempt
-    /// without any progress it pauses before it returns, since openraft tries again at once.
+    /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it.
+    /// After an attempt without any progress it pauses before it returns, since openraft tries again at once.
     async fn send_snapshot(
         &self,
         vote: Vote,

@@ -20,9 +20,9 @@
 //!   `S`, if that is newer. That leadership was won, and a message from its leader would have raised the vote
 //!   in the same way. After opening, the voter observes its vote hold-off as usual.
 //!
-//! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may be the only
-//! copy of the data. So it is replaced only by a complete snapshot that has passed validation. If no peer has one, the group
-//! stays closed until an operator removes the invalid key.
+//! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may
+//! be the only copy of the data. So it is replaced only by a complete snapshot that has passed validation. If
+//! no peer has one, the group stays closed until an operator removes the invalid key.
 //!
 //! **Limits.** A corrupt log is not repaired: acknowledged entries and votes may be lost, and a voter without
 //! them could elect a leader that lacks them. A snapshot in a newer format is not considered corrupt. If
@@ -103,7 +103,8 @@ pub fn inspect_snapshot(
                     " (if no replica can load the key, run `quorate repair --remove-key {address}` on all of them)"
                 );
             }
-            // After a crash during an install, the snapshot has entries that the log lacks. They must not be forgotten.
+            // After a crash during an install, the snapshot has entries that the log lacks. They must not be
+            // forgotten.
             let covered = snapshot.metadata().last.map(|last| last.index);
             let at_least = if covered > last.map(|id| id.index) { covered } else { purged };
             Some(SnapshotFault { at_least, invalid: true, why })
@@ -112,9 +113,9 @@ pub fn inspect_snapshot(
     })
 }
 
-/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is corrupt or invalid, so
-/// that it needs a peer's. If the log was never purged, such a snapshot is set aside instead, because the
-/// log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
+/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is corrupt or
+/// invalid, so that it needs a peer's. If the log was never purged, such a snapshot is set aside instead,
+/// because the log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
 pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<NeedsSnapshot>> {
     let fault = inspect_snapshot(group, &deps.log, &deps.snapshots, &deps.manual_repairs)?;
     let Some(SnapshotFault { at_least, invalid, why }) = fault else { return Ok(None) };
@@ -196,7 +197,8 @@ impl Repair {
     }
 }
 
-/// Validates a peer's snapshot. Removes the group's invalid one if it is newer, since the store never commits an older snapshot.
+/// Validates a peer's snapshot. Removes the group's invalid one if it is newer, since the store never commits
+/// an older snapshot.
 fn prepare_replacement(snapshots: &SnapshotStore, received: &StoredSnapshot) -> Result<(), SnapshotError> {
     received.validate(&[])?;
     if snapshots.current(received.group()).is_some_and(|own| own.metadata().last > received.metadata().last) {

@@ -68,7 +68,8 @@ impl SnapshotSender {
         let progress = self.outgoing.open_stream(self.target, snapshot, next);
         let sender = self.clone();
         let source = snapshot.clone();
-        // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
+        // Chunks are read one after the other and sent without waiting for each. The receiver writes them in
+        // order.
         futures_util::stream::iter(next..snapshot.chunks())
             .then(move |index| sender.clone().read_chunk(source.clone(), index))
             .map(|read| self.send_chunk(stream, read))
@@ -131,7 +132,8 @@ impl SnapshotSender {
             blocking::run(move || snapshot.read_raw(index)).await.map_err(|error| unreadable(&error))?;
         let frame = read.map_err(|error: SnapshotError| {
             tracing::error!(%error, "a snapshot cannot be sent");
-            // The next attempt gets a newer snapshot, once there is one. The store knows which one is corrupt.
+            // The next attempt gets a newer snapshot, once there is one. The store knows which one is
+            // corrupt.
             self.outgoing.release();
             unreadable(&error)
         })?;

@@ -1,5 +1,5 @@
-//! The rate of a node's outgoing snapshots. It grows while clients do not notice the transfer, and halves when their latency
-//! suffers, like the window of a TCP sender (`docs/design/placement.md`).
+//! The rate of a node's outgoing snapshots. It grows while clients do not notice the transfer, and halves
+//! when their latency suffers, like the window of a TCP sender (`docs/design/placement.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,8 +18,8 @@ use crate::limits::{
 /// Each period moves the usual latency by one part in this many towards its own.
 const USUAL_LATENCY_DIVISOR: u32 = 8;
 
-/// Limits the rate of all snapshots that a node sends: a token bucket without burst. It also limits their memory, since a node
-/// may send snapshots of many groups at once.
+/// Limits the rate of all snapshots that a node sends: a token bucket without burst. It also limits their
+/// memory, since a node may send snapshots of many groups at once.
 #[derive(Debug)]
 pub struct SnapshotThrottle {
     /// Locked by the stream that is reading a chunk and waiting for its share.
@@ -99,7 +99,8 @@ impl ThrottleState {
         if let Some(latency) = latency {
             let usual = self.usual_latency.get_or_insert(latency);
             suffers = latency > *usual * 2 + LATENCY_TOLERANCE;
-            // If latency stays high at the lowest rate, the load has changed, and the transfer is not the cause.
+            // If latency stays high at the lowest rate, the load has changed, and the transfer is not the
+            // cause.
             if achieved == 0 || suffers && self.bytes_per_s <= floor.saturating_add(floor / 2) {
                 *usual = (*usual * (USUAL_LATENCY_DIVISOR - 1) + latency) / USUAL_LATENCY_DIVISOR;
             }

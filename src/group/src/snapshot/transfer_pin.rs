@@ -6,8 +6,8 @@
 //!
 //! The pin lasts until every follower that started receiving the snapshot has installed it and has caught up
 //! to the part of the log that is retained anyway. It is released earlier if no chunk or entry is delivered
-//! for slightly longer than [`SNAPSHOT_RESUME_WITHIN`], or if the node needs the disk space. The time that a follower takes to
-//! install the snapshot does not count.
+//! for slightly longer than [`SNAPSHOT_RESUME_WITHIN`], or if the node needs the disk space. The time that a
+//! follower takes to install the snapshot does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -151,7 +151,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Records that `target` has installed `snapshot`. From now on [`Self::release_if_caught_up`] tracks its progress.
+    /// Records that `target` has installed `snapshot`. From now on [`Self::release_if_caught_up`] tracks its
+    /// progress.
     pub(crate) fn done(&self, target: NodeId, snapshot: &StoredSnapshot) {
         if let Some(pinned) =
             self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())

@@ -137,7 +137,8 @@ async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry(
     let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("large", "x".repeat(ENTRY_BUDGET_BYTES))).await;
     let asynchronous = |command| Batch::new(&[command]).with_replication(ReplicationMode::Async);
-    // A write is acknowledged early only if another one was applied a moment before, which depends on the scheduler.
+    // A write is acknowledged early only if another one was applied a moment before, which depends on the
+    // scheduler.
     let acknowledged = soon(async {
         for attempt in 0.. {
             rig.write(&VOTERS, set("recent", attempt)).await;

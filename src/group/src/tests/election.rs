@@ -123,7 +123,8 @@ async fn own_campaign_does_not_override_leases() {
     assert_eq!(rig.at(other).status().metrics().vote, before, "a lease was promised");
 }
 
-/// Found by `cluster-tests nemesis`: packet loss delayed the old leader's last heartbeats until after the election.
+/// Found by `cluster-tests nemesis`: packet loss delayed the old leader's last heartbeats until after the
+/// election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     let rig = TestGroup::three().await;

@@ -56,7 +56,8 @@ pub(super) struct TestGroup {
 }
 
 impl Drop for TestGroup {
-    /// A group and its transport refer to each other, which would keep their files open until all tests have ended.
+    /// A group and its transport refer to each other, which would keep their files open until all tests have
+    /// ended.
     fn drop(&mut self) {
         for replica in self.replicas.values() {
             // The transport drops its reference before it waits for its tasks.

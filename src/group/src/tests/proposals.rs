@@ -113,8 +113,8 @@ async fn partitioned_leader_reports_appended_proposals_as_unknown() {
     }
 }
 
-/// Leadership moves again and again under proposals at every node: an acknowledged one is there, a refused one
-/// is not, and none is there twice.
+/// Leadership moves again and again under proposals at every node: an acknowledged one is there, a refused
+/// one is not, and none is there twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn outcomes_are_accurate_across_leadership_transfers() {
     const ROUNDS: usize = 8;

@@ -20,7 +20,8 @@ use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
 use crate::wire::Offer;
 use crate::{Destination, SnapshotReceiver, wire};
 
-/// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
+/// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let
+/// in.
 fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
     let passed = passed.clone();
     let mut left = let_in;
@@ -98,7 +99,8 @@ async fn offline_follower_pins_neither_snapshot_nor_log() {
     assert!(received.metadata().last.map(|last| last.index) >= covered, "it got the newest");
 }
 
-/// A follower that got its snapshot, and has yet to catch up with what was written meanwhile, needs no second one.
+/// A follower that got its snapshot, and has yet to catch up with what was written meanwhile, needs no second
+/// one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let (rig, behind, ahead) = with_one_left_behind().await;

@@ -5,8 +5,8 @@
 //! [`WAKEUP_TIMEOUT`] if it has not. Wake-ups are only hints: a lost or spurious one costs time but never
 //! loses an element.
 //!
-//! That costs one commit for each client. If more than [`WAKEUPS_IN_ORDER_MAX`] clients wait, one is therefore woken
-//! for each element, and their pops share log entries.
+//! That costs one commit for each client. If more than [`WAKEUPS_IN_ORDER_MAX`] clients wait, one is
+//! therefore woken for each element, and their pops share log entries.
 //!
 //! Reading a stream consumes nothing, so all of its waiters are woken whenever it changes.
 
@@ -155,8 +155,8 @@ impl BlockedKey {
         }
     }
 
-    /// Wakes one waiter if the key has changed or the last wake-up has timed out. This does not depend on the estimate
-    /// of woken clients, so a wrong estimate cannot stall the queue.
+    /// Wakes one waiter if the key has changed or the last wake-up has timed out. This does not depend on the
+    /// estimate of woken clients, so a wrong estimate cannot stall the queue.
     fn wake_first(&mut self, collection: CollectionState) {
         let recent = self.last_wakeup.filter(|(_, at)| at.elapsed() < WAKEUP_TIMEOUT);
         // Each pop advances the version, so there were at most this many.

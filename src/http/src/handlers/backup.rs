@@ -109,7 +109,8 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
     respond(app.node.import_chunk(chunk, replaces, deadline).await?, values_max)
 }
 
-/// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary arguments.
+/// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary
+/// arguments.
 pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
     let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
@@ -138,7 +139,8 @@ fn function_command(mut input: Decoder) -> std::result::Result<Vec<Bytes>, Decod
     Ok(command)
 }
 
-/// Converts an error reply of `FUNCTION`. Codes other than those named here mean that the cluster is unavailable.
+/// Converts an error reply of `FUNCTION`. Codes other than those named here mean that the cluster is
+/// unavailable.
 fn function_error(reply: &str) -> Error {
     match reply.split(' ').next() {
         Some("ERR" | "EXECABORT" | "NOPERM") => invalid_value(reply),

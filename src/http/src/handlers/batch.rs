@@ -1,10 +1,10 @@
 //! `POST /v1/batch`: executes independent operations on any keys. Results are in request order, each with its
 //! own status.
 //!
-//! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the operations of each
-//! group are split into runs of only reads or only writes, which execute sequentially. (With `consistency=local`, a
-//! replica may not have applied the previous run yet.) An invalid operation gets its own 400 and does not
-//! affect the others. A malformed body is rejected before anything executes.
+//! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the
+//! operations of each group are split into runs of only reads or only writes, which execute sequentially.
+//! (With `consistency=local`, a replica may not have applied the previous run yet.) An invalid operation gets
+//! its own 400 and does not affect the others. A malformed body is rejected before anything executes.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -150,8 +150,8 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
     }
 }
 
-/// Executes a batch, and returns the results in its order. The groups run concurrently, because a run that waits for an
-/// unavailable group would use up the time of the following ones.
+/// Executes a batch, and returns the results in its order. The groups run concurrently, because a run that
+/// waits for an unavailable group would use up the time of the following ones.
 async fn run_all(
     app: &AppState,
     operations: Vec<Result<BatchOperation>>,

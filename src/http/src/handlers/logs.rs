@@ -1,5 +1,6 @@
 //! `/v1/log` and `/v1/slow`: this node's log filter and slow log. A change of the filter applies only to this
-//! node, and a restart resets it to the configured value. `/v1/cluster/slow` merges the slow logs of all nodes.
+//! node, and a restart resets it to the configured value. `/v1/cluster/slow` merges the slow logs of all
+//! nodes.
 
 use axum::extract::{Request, State};
 use quorate_auth::Caller;

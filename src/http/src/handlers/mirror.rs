@@ -138,8 +138,8 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 
-/// Parses the namespace, query and deadline of a request, and checks that the caller may replicate it, and has this access to
-/// all of its keys.
+/// Parses the namespace, query and deadline of a request, and checks that the caller may replicate it, and
+/// has this access to all of its keys.
 pub(crate) fn parse_namespace_request(
     app: &AppState,
     request: &Request,

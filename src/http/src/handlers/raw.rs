@@ -53,7 +53,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     key_request.write(&app, WriteOperation::Set(value, expiry), condition).await
 }
 
-/// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before the write.
+/// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before
+/// the write.
 async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condition) -> Result<Tags> {
     let Condition::Version(version) = condition else {
         let detail = "keep_tags requires an If-Match header with the key's current version (its ETag)";

@@ -1,4 +1,5 @@
-//! `/v1/tokens`: creates tokens, which are users with a generated password, and lists and deletes users of any kind.
+//! `/v1/tokens`: creates tokens, which are users with a generated password, and lists and deletes users of
+//! any kind.
 
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 //! read.
 //!
 //! [`ENDPOINTS`] lists the permission that each endpoint requires; unlisted endpoints require `admin`.
-//! Per-key permissions are checked by the handlers, which extract the keys from the path or the body. A request
-//! without credentials has the user `default`, if that needs no password.
+//! Per-key permissions are checked by the handlers, which extract the keys from the path or the body. A
+//! request without credentials has the user `default`, if that needs no password.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -212,8 +212,8 @@ struct Credentials {
     password: Vec<u8>,
 }
 
-/// Returns a bearer token (RFC 6750), which is what `AUTH` takes without a user, or a user and a password (RFC 7617).
-/// Other schemes are ignored.
+/// Returns a bearer token (RFC 6750), which is what `AUTH` takes without a user, or a user and a password
+/// (RFC 7617). Other schemes are ignored.
 fn credentials(headers: &HeaderMap) -> Option<Credentials> {
     let value = headers.get(header::AUTHORIZATION)?.as_bytes();
     let (scheme, text) = value.split_at(value.iter().position(|byte| *byte == b' ')?);

@@ -1,7 +1,8 @@
 //! Backpressure for large request bodies (`docs/design/resource-budgets.md`).
 //!
-//! A client such as `quorate import` sends several large requests at once. On a small node they would exceed the
-//! limit of the client buffers, be disconnected and be sent again. They wait unread in their sockets instead.
+//! A client such as `quorate import` sends several large requests at once. On a small node they would exceed
+//! the limit of the client buffers, be disconnected and be sent again. They wait unread in their sockets
+//! instead.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,8 +27,8 @@ pub(crate) struct AdmittedBody<'a> {
 }
 
 impl BodyQueue {
-    /// Waits until a body is alone, or fits into `bytes_max` beside those that are admitted. The wait is limited,
-    /// because their clients may have stalled.
+    /// Waits until a body is alone, or fits into `bytes_max` beside those that are admitted. The wait is
+    /// limited, because their clients may have stalled.
     pub(crate) async fn admit(&self, bytes: usize, bytes_max: usize) -> AdmittedBody<'_> {
         let bytes = bytes.min(bytes_max);
         let capacity = async {

@@ -17,8 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::HTTP_HEAD_BYTES_MAX;
 
-/// Charges a request body as it arrives. The bytes stay charged until the returned guard is dropped, because the
-/// handler keeps them after it has dropped the body.
+/// Charges a request body as it arrives. The bytes stay charged until the returned guard is dropped, because
+/// the handler keeps them after it has dropped the body.
 pub(crate) fn charge_request(body: Body, account: &Arc<ClientAccount>) -> (Body, Arc<Mutex<MemoryCharge>>) {
     let guard = Arc::new(Mutex::new(account.buffer()));
     let charge = guard.clone();
@@ -43,8 +43,8 @@ pub(crate) fn charge_response(body: Body, account: Arc<ClientAccount>) -> Body {
     Body::new(ChargedBody { body, on_chunk })
 }
 
-/// A body that passes its chunks through a function. Unlike `BodyExt::map_frame` it keeps the size hint, from which
-/// hyper takes `Content-Length`.
+/// A body that passes its chunks through a function. Unlike `BodyExt::map_frame` it keeps the size hint, from
+/// which hyper takes `Content-Length`.
 struct ChargedBody<F> {
     body: Body,
     on_chunk: F,

@@ -1,9 +1,9 @@
 //! Refuses the parts of a request that its handler would ignore.
 //!
 //! The OpenAPI document is the table of what each route accepts. A query parameter, a condition, an
-//! `X-Quorate-*` header or a body that it does not list for the route and method is refused before the handler
-//! runs, so a new route accepts nothing until it is described. Other headers, such as those of proxies, are
-//! ignored. The fields of a body are checked by the type that it is parsed into.
+//! `X-Quorate-*` header or a body that it does not list for the route and method is refused before the
+//! handler runs, so a new route accepts nothing until it is described. Other headers, such as those of
+//! proxies, are ignored. The fields of a body are checked by the type that it is parsed into.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,8 @@ pub(crate) async fn middleware(
     let method = if is_read { "GET" } else { request.method().as_str() };
     let nothing = Inputs::default();
     let inputs = route.and_then(|route| route.get(method)).unwrap_or(&nothing);
-    // Monitoring systems add their own parameters to pages that have no options, such as `/livez` and `/metrics`.
+    // Monitoring systems add their own parameters to pages that have no options, such as `/livez` and
+    // `/metrics`.
     if is_read && inputs.query.is_empty() {
         return Ok(next.run(request).await);
     }

@@ -70,8 +70,8 @@ fn inputs_of(operation: &Operation<'_>, components: &Components<'static>) -> Inp
     inputs
 }
 
-/// Returns the inputs of a route, or `None` if it is not documented. The empty-key route counts as the `{key}`
-/// route, and a wildcard counts as one parameter.
+/// Returns the inputs of a route, or `None` if it is not documented. The empty-key route counts as the
+/// `{key}` route, and a wildcard counts as one parameter.
 pub(crate) fn route_inputs(route: &str) -> Option<&'static RouteInputs> {
     let path = route.replace("{*", "{");
     let path = if path.ends_with('/') { path + "{key}" } else { path };

@@ -1,5 +1,5 @@
-//! Checks that the keys of an exact restore fit into their namespaces and into the cluster. Otherwise eviction would remove some
-//! of them, and the restore would still succeed.
+//! Checks that the keys of an exact restore fit into their namespaces and into the cluster. Otherwise
+//! eviction would remove some of them, and the restore would still succeed.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ struct Amount {
     bytes: u64,
 }
 
-/// The keys and the memory that a backup needs. Quotas are divided among groups by their slots, so it is counted by slot.
+/// The keys and the memory that a backup needs. Quotas are divided among groups by their slots, so it is
+/// counted by slot.
 #[derive(Debug)]
 pub(super) struct Demand {
     /// Keys with an earlier deadline are not restored.
@@ -45,7 +46,8 @@ impl Demand {
         amount.bytes += entry.memory_bytes(key);
     }
 
-    /// Checks the quota of each namespace in `names`, and the memory of the nodes. `existing` has the cluster's namespaces.
+    /// Checks the quota of each namespace in `names`, and the memory of the nodes. `existing` has the
+    /// cluster's namespaces.
     ///
     /// # Errors
     /// A message that names the need, the limit and the remedy.

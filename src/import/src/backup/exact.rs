@@ -1,7 +1,8 @@
-//! `quorate backup restore --exact`: deletes the keys and function libraries that the backup does not contain.
+//! `quorate backup restore --exact`: deletes the keys and function libraries that the backup does not
+//! contain.
 //!
-//! Keys are deleted one by one instead of by a flush. A key that is in both the backup and the cluster is therefore never
-//! missing, and distributed locks keep their owners.
+//! Keys are deleted one by one instead of by a flush. A key that is in both the backup and the cluster is
+//! therefore never missing, and distributed locks keep their owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +123,8 @@ impl ExactRestore<'_> {
         Ok(plans)
     }
 
-    /// Deletes the keys and libraries that the backup does not contain. `sender` must be one that replaces keys.
+    /// Deletes the keys and libraries that the backup does not contain. `sender` must be one that replaces
+    /// keys.
     pub(crate) async fn delete_extra(&self, sender: &mut KeySender) -> Result<(), Failure> {
         for (view, sources) in self.namespaces().await? {
             self.delete_keys(&view, &sources, Some(&mut *sender)).await?;
@@ -136,7 +138,8 @@ impl ExactRestore<'_> {
         Ok(())
     }
 
-    /// Returns each affected namespace of the cluster, with the backup's namespaces that are restored into it.
+    /// Returns each affected namespace of the cluster, with the backup's namespaces that are restored into
+    /// it.
     async fn namespaces(&self) -> Result<Vec<(NamespaceView, Vec<NamespaceId>)>, Failure> {
         let mut affected = Vec::new();
         for (listed_as, view) in self.target.namespaces().await? {
@@ -192,8 +195,8 @@ impl ExactRestore<'_> {
         Ok(count)
     }
 
-    /// Removes the distributed locks from `names`. A key that has vanished is removed too, because it may be a lock that
-    /// is changing its owner.
+    /// Removes the distributed locks from `names`. A key that has vanished is removed too, because it may be
+    /// a lock that is changing its owner.
     async fn without_locks(&self, namespace: &str, names: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
         let (candidates, mut others): (Vec<Bytes>, Vec<Bytes>) =
             names.into_iter().partition(|name| name.starts_with(LOCK_PREFIX));

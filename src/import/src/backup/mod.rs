@@ -111,8 +111,8 @@ pub struct RestoreArgs {
     /// Overwrite existing keys and function libraries; by default they are kept
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Return the namespaces to the backup's contents: like --replace, but also delete the keys and function libraries that
-    /// the backup does not contain
+    /// Return the namespaces to the backup's contents: like --replace, but also delete the keys and function
+    /// libraries that the backup does not contain
     #[arg(long)]
     pub(crate) exact: bool,
     /// Verify the backup and report what --exact would delete, without changing anything
@@ -474,8 +474,8 @@ pub(crate) async fn restore_libraries(
     Ok(())
 }
 
-/// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the recently read keys, or only
-/// the others. `read` counts all keys of the backup.
+/// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the
+/// recently read keys, or only the others. `read` counts all keys of the backup.
 pub(crate) async fn each_key(
     storage: &BackupStorage,
     name: &str,
@@ -528,8 +528,8 @@ pub(crate) fn namespace_names(
     }
 }
 
-/// Creates the backup's namespaces, with their database numbers if those are free. Namespaces that are already
-/// in use are left unchanged.
+/// Creates the backup's namespaces, with their database numbers if those are free. Namespaces that are
+/// already in use are left unchanged.
 pub(crate) async fn create_namespaces(
     session: &ApiSession,
     head: &BackupHead,

@@ -13,7 +13,8 @@ use time::{Date, Month};
 pub struct BackupSelection {
     /// The name of the backup [default: the last one]
     name: Option<String>,
-    /// Use the last backup that was taken at or before this time: in UTC, such as 2026-12-23T09:50:00Z, or ago, such as 2h
+    /// Use the last backup that was taken at or before this time: in UTC, such as 2026-12-23T09:50:00Z, or
+    /// ago, such as 2h
     #[arg(long = "at", value_name = "TIME", value_parser = parse_time, conflicts_with = "name")]
     at_ms: Option<u64>,
 }
@@ -24,8 +25,8 @@ impl BackupSelection {
         self.name.is_none() && cluster_ids(all).len() > 1
     }
 
-    /// Fails if a damaged file is named, or could be the backup that is selected by time. Skipping it would silently
-    /// select older data.
+    /// Fails if a damaged file is named, or could be the backup that is selected by time. Skipping it would
+    /// silently select older data.
     pub(crate) fn reject_damaged(
         &self,
         all: &[StoredBackup],
@@ -53,8 +54,8 @@ impl BackupSelection {
         all.iter().rfind(|backup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms))
     }
 
-    /// Returns the name of the selected backup. `all` is sorted by time. If `target_id` is set, a backup that is selected by
-    /// time must come from that cluster.
+    /// Returns the name of the selected backup. `all` is sorted by time. If `target_id` is set, a backup that
+    /// is selected by time must come from that cluster.
     pub(crate) fn select(self, all: &[StoredBackup], target_id: Option<&str>) -> Result<String, Failure> {
         if let Some(name) = self.name {
             return Ok(name);
@@ -103,8 +104,8 @@ fn parse_time(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses `2026-12-23T09:50:47Z`, or `2026-12-23T09-50-47Z` as in the name of a backup. Returns the last millisecond of that
-/// second, so that the time in a backup's name includes that backup.
+/// Parses `2026-12-23T09:50:47Z`, or `2026-12-23T09-50-47Z` as in the name of a backup. Returns the last
+/// millisecond of that second, so that the time in a backup's name includes that backup.
 fn parse_utc(text: &str) -> Option<u64> {
     let (date, clock) = text.strip_suffix('Z')?.split_once('T')?;
     let (year, date) = date.split_once('-')?;

@@ -8,7 +8,8 @@ use quorate_commands::protocol::parse::{Frame, Limits, Parser};
 
 use crate::limits::FIRST_START_READ_BYTES;
 
-/// Yields the commands in order, without `MULTI` and `EXEC`. As in Redis, a transaction without its `EXEC` is left out.
+/// Yields the commands in order, without `MULTI` and `EXEC`. As in Redis, a transaction without its `EXEC` is
+/// left out.
 pub(super) struct CommandLog<R> {
     file: R,
     parser: Parser,
@@ -71,8 +72,8 @@ impl<R: Read> CommandLog<R> {
     }
 }
 
-/// Removes `LIMIT` from `XADD` and `XTRIM`. Redis logs an approximate trim as the exact one that it came to, but leaves this
-/// option in the command, where no client may send it.
+/// Removes `LIMIT` from `XADD` and `XTRIM`. Redis logs an approximate trim as the exact one that it came to,
+/// but leaves this option in the command, where no client may send it.
 pub(super) fn remove_trim_limit(frame: &mut Frame) {
     if !(frame[0].eq_ignore_ascii_case(b"xadd") || frame[0].eq_ignore_ascii_case(b"xtrim")) {
         return;

@@ -1,8 +1,8 @@
 //! Keeps keys and hash fields from expiring while an append-only file is replayed.
 //!
-//! The commands of such a file ran in the past. If `SET k 1 PXAT …` with a deadline that has since passed deleted the key, a
-//! later `PERSIST k` would lose it, and a later `INCR k` would create it again without a TTL. All deadlines are therefore moved
-//! into the far future during the replay, and moved back afterwards.
+//! The commands of such a file ran in the past. If `SET k 1 PXAT …` with a deadline that has since passed
+//! deleted the key, a later `PERSIST k` would lose it, and a later `INCR k` would create it again without a
+//! TTL. All deadlines are therefore moved into the far future during the replay, and moved back afterwards.
 
 use bytes::Bytes;
 use quorate_commands::protocol::parse::Frame;
@@ -10,7 +10,8 @@ use quorate_state::rdb::RdbValue;
 
 /// The distance by which deadlines are moved: a hundred years, in ms.
 const SHIFT_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
-/// Later deadlines, from the year 3084 on, are not moved, because they could exceed the range that commands accept.
+/// Later deadlines, from the year 3084 on, are not moved, because they could exceed the range that commands
+/// accept.
 const SHIFTED_MS_MAX: u64 = 1 << 45;
 
 /// Returns the deadline to use during the replay.

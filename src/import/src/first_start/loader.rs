@@ -1,4 +1,5 @@
-//! Loads dumps and append-only files into a node of this process. It calls the node directly, so it needs no credentials.
+//! Loads dumps and append-only files into a node of this process. It calls the node directly, so it needs no
+//! credentials.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -48,7 +49,8 @@ pub(super) struct Loader<'a> {
     keys: Vec<CopiedKey>,
     /// The selected database.
     database: Bytes,
-    /// The queued commands of each database. The databases are independent, so their commands run concurrently.
+    /// The queued commands of each database. The databases are independent, so their commands run
+    /// concurrently.
     commands: BTreeMap<Bytes, Vec<Frame>>,
     /// Whether a queued command may depend on another database. All of them are then for the selected one.
     spans_databases: bool,
@@ -317,7 +319,8 @@ impl<'a> Loader<'a> {
     }
 }
 
-/// Returns whether a command may use more than the keys of the selected database, as `MOVE`, `FLUSHALL` and scripts do.
+/// Returns whether a command may use more than the keys of the selected database, as `MOVE`, `FLUSHALL` and
+/// scripts do.
 fn may_span_databases(frame: &Frame) -> bool {
     commands::find(&frame[0]).is_none_or(|command| {
         command.spec.has(Property::WritesOtherDatabase)
@@ -325,7 +328,8 @@ fn may_span_databases(frame: &Frame) -> bool {
     })
 }
 
-/// Returns the original of the deadline in a reply, as an argument, or `None` if there is no shifted deadline.
+/// Returns the original of the deadline in a reply, as an argument, or `None` if there is no shifted
+/// deadline.
 fn original_deadline(reply: &Value) -> Option<Bytes> {
     reply.as_u64().and_then(unshift).map(|deadline_ms| deadline_ms.to_string().into())
 }

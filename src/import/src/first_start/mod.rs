@@ -1,9 +1,10 @@
 //! Imports the data files that a Redis has left in the data directory of a new single node
 //! (`docs/design/backups-and-imports.md`).
 //!
-//! A private node, which no client or peer knows, loads the files into a subdirectory. Renaming that subdirectory commits the
-//! import, and its contents then move up into the data directory. A crash before the rename repeats the import, and a crash
-//! after it repeats only the move. The files of Redis are only read, and then renamed.
+//! A private node, which no client or peer knows, loads the files into a subdirectory. Renaming that
+//! subdirectory commits the import, and its contents then move up into the data directory. A crash before the
+//! rename repeats the import, and a crash after it repeats only the move. The files of Redis are only read,
+//! and then renamed.
 
 mod command_log;
 mod deadline_shift;
@@ -40,7 +41,8 @@ const COMPLETE: &str = "import.complete";
 /// Imports the first of `--import-files` that exists, if the node is new. Call this before the node starts.
 ///
 /// # Errors
-/// If not all data of that file can be imported, or if an older node finds one that it has not written. The node must then not start.
+/// If not all data of that file can be imported, or if an older node finds one that it has not written. The
+/// node must then not start.
 pub async fn import_redis_files(config: &Config) -> Result<(), Failure> {
     let config = config.clone();
     blocking::run(move || import_once(&config)).await.map_err(io::Error::other)?
@@ -60,7 +62,8 @@ fn import_once(config: &Config) -> Result<(), Failure> {
             fs::remove_dir_all(data_dir.join(PARTIAL)).map_err(in_data_dir)?;
         }
         let stored = quorate_node::stored_node(data_dir).map_err(|error| failed(format!("{error:#}")))?;
-        // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at first.
+        // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at
+        // first.
         if stored.is_some_and(|node| node.in_cluster) {
             // An unpacked archive also makes the latest dump look foreign, but needs another remedy.
             Generation::check(data_dir).map_err(|error| Failure::error(error.to_string(), ""))?;
@@ -115,7 +118,8 @@ fn files_to_import(config: &Config, has_started_before: bool) -> Result<Option<R
     Ok(Some(files))
 }
 
-/// Warns if the node starts empty beside data of Redis, because the configuration selects other files. Redis would do the same.
+/// Warns if the node starts empty beside data of Redis, because the configuration selects other files. Redis
+/// would do the same.
 fn warn_of_unused_files(config: &Config, imported: Option<&RedisFiles>) {
     for file in Config::default().import_files.iter().map(|name| config.data_dir.join(name)) {
         if !config.import_files.is_empty() && file.exists() && imported.is_none_or(|files| files.name != file)
@@ -133,8 +137,9 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
     let started = Instant::now();
     info!(file = %files.name.display(), "importing the data of Redis; clients get LOADING until it is complete");
     let unused_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    // The other settings stay, because they seed the new cluster. Like Redis, the node loads everything and evicts later,
-    // unless the machine is too small for that. Commands would have wrong results after the eviction of their keys.
+    // The other settings stay, because they seed the new cluster. Like Redis, the node loads everything and
+    // evicts later, unless the machine is too small for that. Commands would have wrong results after the
+    // eviction of their keys.
     let private = Config {
         data_dir: config.data_dir.join(PARTIAL),
         peer: unused_port,

@@ -1,4 +1,5 @@
-//! Keeps the data files of a Redis from being mistaken for the node's data, by a backup job or by an operator.
+//! Keeps the data files of a Redis from being mistaken for the node's data, by a backup job or by an
+//! operator.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,8 +20,8 @@ fn existing_files(config: &Config) -> BTreeSet<PathBuf> {
     names.map(|name| config.data_dir.join(name)).filter(|path| path.is_file()).collect()
 }
 
-/// Renames the files of Redis. Those that keep their names, such as mount points, are recorded in the identity in
-/// `node_dir`. May be repeated after a crash.
+/// Renames the files of Redis. Those that keep their names, such as mount points, are recorded in the
+/// identity in `node_dir`. May be repeated after a crash.
 pub(super) fn set_aside(config: &Config, node_dir: &Path) -> Result<(), Failure> {
     let mut known = BTreeSet::new();
     for file in existing_files(config) {

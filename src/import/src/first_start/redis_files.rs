@@ -1,4 +1,5 @@
-//! Finds the data files of a Redis: a dump, a single append-only file, or the files in the manifest of an append-only directory.
+//! Finds the data files of a Redis: a dump, a single append-only file, or the files in the manifest of an
+//! append-only directory.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -55,7 +56,8 @@ fn has_entries(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// Returns the base file and then the incremental files. Each line has pairs such as `file NAME seq 1 type b`.
+/// Returns the base file and then the incremental files. Each line has pairs such as
+/// `file NAME seq 1 type b`.
 fn parse_manifest(manifest: &[u8], dir: &Path) -> Result<Vec<PathBuf>, String> {
     let mut bases = Vec::new();
     let mut increments = Vec::new();

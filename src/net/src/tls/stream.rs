@@ -14,7 +14,8 @@ use tokio::net::{TcpStream, UnixStream};
 use super::TlsStream;
 use crate::limits::CLOSING_SEND_BUFFER_BYTES;
 
-/// The address of both ends of a Unix socket. Its clients are on this machine, so they count as loopback clients.
+/// The address of both ends of a Unix socket. Its clients are on this machine, so they count as loopback
+/// clients.
 const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A client connection, with or without TLS.
@@ -26,7 +27,8 @@ pub enum Stream {
     Tls(Box<TlsStream>),
     /// A connection on a Unix socket, which is never encrypted.
     Unix(UnixStream),
-    /// The connection of a simulated client. Its buffer must be unlimited, because it always counts as writable.
+    /// The connection of a simulated client. Its buffer must be unlimited, because it always counts as
+    /// writable.
     #[cfg(feature = "simulation")]
     Simulated(tokio::io::DuplexStream),
 }
@@ -125,9 +127,10 @@ impl Stream {
         }
     }
 
-    /// Returns whether the kernel still holds more than [`CLOSING_SEND_BUFFER_BYTES`] or so that the other end has
-    /// not acknowledged. Call it only between the last write and `shutdown`: there is no portable way to read the
-    /// length of the send queue, so this shrinks the send buffer and checks whether the socket is still writable.
+    /// Returns whether the kernel still holds more than [`CLOSING_SEND_BUFFER_BYTES`] or so that the other
+    /// end has not acknowledged. Call it only between the last write and `shutdown`: there is no portable way
+    /// to read the length of the send queue, so this shrinks the send buffer and checks whether the socket is
+    /// still writable.
     pub fn has_unacknowledged_output(&self) -> bool {
         // What is written to a Unix socket is already in the receiver's queue.
         let Some(tcp) = self.tcp() else { return false };

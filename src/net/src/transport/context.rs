@@ -69,8 +69,8 @@ impl TransportContext {
         Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
-    /// Returns the timeout of one attempt to connect to a peer. A fixed one would never let a slow route connect,
-    /// although its probes succeed and it therefore stays chosen.
+    /// Returns the timeout of one attempt to connect to a peer. A fixed one would never let a slow route
+    /// connect, although its probes succeed and it therefore stays chosen.
     pub(super) fn dial_timeout(&self, peer: NodeId) -> Duration {
         self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
     }

@@ -1,4 +1,5 @@
-//! Outbound peer connections: connects, directly or through a relay, and performs the handshake (hello, welcome).
+//! Outbound peer connections: connects, directly or through a relay, and performs the handshake (hello,
+//! welcome).
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -82,8 +83,8 @@ impl From<std::io::Error> for DialError {
     }
 }
 
-/// Connects to a peer and introduces this node, in a frame of the given kind. This function fills in the cluster id of
-/// the hello.
+/// Connects to a peer and introduces this node, in a frame of the given kind. This function fills in the
+/// cluster id of the hello.
 pub(super) async fn dial(
     context: &TransportContext,
     hop: &FirstHop,
@@ -208,8 +209,8 @@ mod tests {
     use super::super::{Lane, Net};
     use super::*;
 
-    /// Regression test: in the simulator's seed 1848, a node chose a relay whose handshake took just over 2 s, and never
-    /// reached its leader.
+    /// Regression test: in the simulator's seed 1848, a node chose a relay whose handshake took just over 2
+    /// s, and never reached its leader.
     #[tokio::test(start_paused = true)]
     async fn handshake_gets_the_time_that_a_slow_route_needs() {
         let round_trip = Duration::from_millis(720);

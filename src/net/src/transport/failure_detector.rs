@@ -20,7 +20,8 @@ use crate::limits::STALL_MAX;
 pub(super) struct FailureDetector {
     last_contact: LastContact,
     last_stall: LastContact,
-    /// Whether anything was received in the current heartbeat interval, and since the last refused connection.
+    /// Whether anything was received in the current heartbeat interval, and since the last refused
+    /// connection.
     fresh: AtomicBool,
     /// Whether the peer's state is `Alive`. Lets reads from the connection skip the lock.
     alive: AtomicBool,
@@ -69,8 +70,8 @@ impl FailureDetector {
         is_recent(&self.last_stall, context)
     }
 
-    /// Records a refused connection. It outweighs the contact earlier in this interval, which would otherwise revive the
-    /// peer when the interval ends.
+    /// Records a refused connection. It outweighs the contact earlier in this interval, which would otherwise
+    /// revive the peer when the interval ends.
     pub(super) fn refused(&self, context: &TransportContext) {
         self.change(context, |health, now| {
             self.fresh.store(false, Ordering::Release);

@@ -5,8 +5,8 @@
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64
 //! welcome  node u64 | cluster u128
 //! ```
-//! Cluster 0 means "not in a cluster yet". Expected 0 means "any node at this address". Magic and version come
-//! first and are checked first, so that later versions may change the rest.
+//! Cluster 0 means "not in a cluster yet". Expected 0 means "any node at this address". Magic and version
+//! come first and are checked first, so that later versions may change the rest.
 
 use std::ops::RangeInclusive;
 

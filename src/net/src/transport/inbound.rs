@@ -1,7 +1,7 @@
 //! Inbound peer connections: accepts them, performs the handshake and dispatches calls to the handler.
 //!
-//! A peer that cannot connect to this node gets connections in reverse: this node opens them, and then serves them as
-//! if it had accepted them.
+//! A peer that cannot connect to this node gets connections in reverse: this node opens them, and then serves
+//! them as if it had accepted them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -173,7 +173,8 @@ async fn serve(
 
 async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundConnection) {
     let ended = drive(&mut stream, &mut reader, &inbound, &inbound.shared.context).await;
-    // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes unnoticed.
+    // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes
+    // unnoticed.
     let is_eof =
         matches!(&ended, CloseReason::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof);
     if is_eof || matches!(ended, CloseReason::Closed) {

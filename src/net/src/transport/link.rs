@@ -9,7 +9,8 @@
 //! the pending calls, so it is always known whether a call's frame was handed to the socket, and `NotSent` is
 //! reported only if it was not.
 //!
-//! When the route to the peer changes, the link keeps its connection until one over the new route is established.
+//! When the route to the peer changes, the link keeps its connection until one over the new route is
+//! established.
 
 use std::fmt;
 use std::sync::Arc;
@@ -120,7 +121,8 @@ impl Link {
         self.source.subscribe()
     }
 
-    /// Passes a connection that the peer has opened in reverse to this link, which closes it if it needs none.
+    /// Passes a connection that the peer has opened in reverse to this link, which closes it if it needs
+    /// none.
     pub(super) fn offer(self: &Arc<Self>, connection: Dialled) {
         if *self.source.borrow() == Source::Reverse {
             self.state.lock().offer = Some(connection);
@@ -326,8 +328,8 @@ impl Link {
         }
     }
 
-    /// Waits until the route has changed from `current` and a connection over the new one is established. In reverse,
-    /// a new connection from the peer always replaces the old one.
+    /// Waits until the route has changed from `current` and a connection over the new one is established. In
+    /// reverse, a new connection from the peer always replaces the old one.
     async fn replacement(&self, current: &Source) -> (Dialled, Source) {
         let mut sources = self.source.subscribe();
         loop {

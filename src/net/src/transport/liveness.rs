@@ -3,7 +3,8 @@
 //!
 //! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
 //! neither node. It sends stall notices only during a stall, and for at most [`STALL_MAX`]. A dead or paused
-//! process sends none. The thread also probes the links, so that a stall does not look like a slow network. In a simulation, the thread is a task of the node's only runtime.
+//! process sends none. The thread also probes the links, so that a stall does not look like a slow network.
+//! In a simulation, the thread is a task of the node's only runtime.
 
 use std::future::pending;
 use std::io;

@@ -4,15 +4,16 @@
 //! by call id and coalesced into few writes. If a call never left this node, the caller gets
 //! [`CallError::NotSent`]; only then is it safe to retry elsewhere.
 //!
-//! If the direct link to a peer is broken or slow, the connections take another [`Route`]. Callers notice that only as
-//! a broken connection.
+//! If the direct link to a peer is broken or slow, the connections take another [`Route`]. Callers notice
+//! that only as a broken connection.
 //!
 //! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
 //!   that order, and changes the sender's connection number.
-//! - Large responses and large [unordered calls](Transport::call_unordered) are sent in fragments, so they delay
-//!   other messages by at most one fragment and the contents of the socket buffers.
-//! - Every call ends within its timeout plus the measured round trip, or at most a second after its last fragment.
+//! - Large responses and large [unordered calls](Transport::call_unordered) are sent in fragments, so they
+//!   delay other messages by at most one fragment and the contents of the socket buffers.
+//! - Every call ends within its timeout plus the measured round trip, or at most a second after its last
+//!   fragment.
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
@@ -166,8 +167,8 @@ impl Transport {
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
     }
 
-    /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop is
-    /// stalled. Without it, all routes stay direct. Call it once, before [`Self::serve`].
+    /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop
+    /// is stalled. Without it, all routes stay direct. Call it once, before [`Self::serve`].
     pub async fn start_liveness(&self) -> std::io::Result<()> {
         liveness::start(&self.shared).await
     }
@@ -216,8 +217,9 @@ impl Transport {
         }
     }
 
-    /// Calls a node and waits for its response, for up to `timeout` plus the measured round trip. The frame is queued before this future first
-    /// yields, so calls to one node and lane arrive in the order in which their futures were first polled.
+    /// Calls a node and waits for its response, for up to `timeout` plus the measured round trip. The frame
+    /// is queued before this future first yields, so calls to one node and lane arrive in the order in which
+    /// their futures were first polled.
     ///
     /// The first call to a peer waits for the connection. While a peer cannot be reached, calls fail at once.
     /// A call to this node itself goes directly to its handler. Dropping the future gives up the call.
@@ -232,8 +234,8 @@ impl Transport {
         self.call_with(node, lane, CallOrder::Ordered, service, body, timeout).await
     }
 
-    /// Like [`Self::call`] on [`Lane::Control`], but later calls may overtake this one if it is large. Use it for
-    /// calls that contain values, which would otherwise delay Raft messages.
+    /// Like [`Self::call`] on [`Lane::Control`], but later calls may overtake this one if it is large. Use it
+    /// for calls that contain values, which would otherwise delay Raft messages.
     pub async fn call_unordered(
         &self,
         node: NodeId,
@@ -281,8 +283,8 @@ impl Transport {
         self.shared.context.probes.routes().unreachable_for(node)
     }
 
-    /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at most
-    /// [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
+    /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at
+    /// most [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
     pub fn round_trip(&self, node: NodeId) -> Duration {
         self.shared.context.round_trip(node)
     }

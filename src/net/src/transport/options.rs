@@ -5,15 +5,16 @@ use std::time::Duration;
 
 /// The timeout of one attempt to connect, including hello and welcome, in addition to [`DIAL_ROUND_TRIPS`].
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The round trips that a connection needs at most: for TCP, for TLS, for the relay's welcome and for the peer's.
+/// The round trips that a connection needs at most: for TCP, for TLS, for the relay's welcome and for the
+/// peer's.
 pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which each end of a connection checks for silence, and sends a heartbeat if it is idle.
 pub(super) const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of missed heartbeats after which deferrable messages are no longer sent to a peer.
 pub(super) const QUIET_HEARTBEATS: u32 = 3;
-/// The number of missed heartbeats after which a peer is suspected. If the round trip suddenly rises to the largest
-/// supported one, the resulting gap is shorter.
+/// The number of missed heartbeats after which a peer is suspected. If the round trip suddenly rises to the
+/// largest supported one, the resulting gap is shorter.
 pub(super) const SUSPECT_HEARTBEATS: u32 = 10;
 pub(super) const DOWN_HEARTBEATS: u32 = 40;
 /// Returns the time without a heartbeat after which the event loop counts as stalled. It is well below
@@ -33,14 +34,16 @@ pub(super) const REDIAL_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of inbound peer connections: three lanes from each node, plus headroom for connections that
 /// are being replaced.
 pub(super) const INBOUND_CONNECTIONS_MAX: usize = 6 * quorate_common::limits::NODES_MAX;
-/// The most connections to the peer port that have not completed their handshake. A further one displaces the oldest.
+/// The most connections to the peer port that have not completed their handshake. A further one displaces the
+/// oldest.
 pub(super) const PEER_HANDSHAKES_MAX: usize = 64;
 /// Maximum number of connections that a node relays for its peers.
 pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NODES_MAX;
-/// How long a relay keeps a connection on which one direction makes no progress. The ends give up much earlier, but
-/// their FIN may not arrive.
+/// How long a relay keeps a connection on which one direction makes no progress. The ends give up much
+/// earlier, but their FIN may not arrive.
 pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval at which a node probes its direct link to each peer. The next four limits count these intervals.
+/// The interval at which a node probes its direct link to each peer. The next four limits count these
+/// intervals.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many intervals without a response, a direct link counts as broken.
 pub(super) const PROBES_MISSED_MAX: u32 = 3;
@@ -48,12 +51,13 @@ pub(super) const PROBES_MISSED_MAX: u32 = 3;
 pub(super) const REROUTE_AFTER: u32 = 4;
 /// A direct link must work for this many intervals before it is used again.
 pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
-/// A peer's report is dropped after this many intervals, before a node would reroute because of a silent peer.
+/// A peer's report is dropped after this many intervals, before a node would reroute because of a silent
+/// peer.
 pub(super) const REPORT_AGE_MAX: u32 = PROBES_MISSED_MAX + REROUTE_AFTER - 1;
 /// The round trip of a link is the median of this many probes.
 pub(super) const ROUND_TRIP_SAMPLES: usize = 9;
-/// Replaces [`BACKOFF_MAX`] for the connection that carries the probes. A restarted peer is then found directly
-/// before it is found through a relay.
+/// Replaces [`BACKOFF_MAX`] for the connection that carries the probes. A restarted peer is then found
+/// directly before it is found through a relay.
 pub(super) const PROBE_BACKOFF_MAX: Duration = Duration::from_millis(160);
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.

@@ -1,7 +1,8 @@
 //! Probes: pings that measure the direct links, and carry the reports from which routes are chosen.
 //!
-//! Only the pings of [`Lane::Liveness`] are timed. That lane is never relayed, carries no data and needs the event loop
-//! of neither node, so they measure the network alone. Over any other route, the control lane carries the reports.
+//! Only the pings of [`Lane::Liveness`] are timed. That lane is never relayed, carries no data and needs the
+//! event loop of neither node, so they measure the network alone. Over any other route, the control lane
+//! carries the reports.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! The relay: copies bytes between two peers whose direct link is broken or slow.
 //!
-//! The two ends perform their usual handshake through it, and the relay never reads a frame. So the order of calls,
-//! the meaning of `NotSent` and the sender of each response are as on a direct connection, and the relay cannot confirm
-//! anything on behalf of either end. With TLS, each of the two hops is encrypted separately.
+//! The two ends perform their usual handshake through it, and the relay never reads a frame. So the order of
+//! calls, the meaning of `NotSent` and the sender of each response are as on a direct connection, and the
+//! relay cannot confirm anything on behalf of either end. With TLS, each of the two hops is encrypted
+//! separately.
 
 use std::io;
 

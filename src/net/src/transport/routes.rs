@@ -1,10 +1,10 @@
 //! The route table: decides how this node connects to each peer (`docs/design/transport.md`). Pure: probe
 //! results and the passing of time are arguments.
 //!
-//! Each node probes its direct link to every peer, and the probes carry the sender's view of its own links. From these
-//! reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al., "Toward a Generic Fault
-//! Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted in probe intervals, so a process
-//! pause of any length counts as one. Routes affect only availability.
+//! Each node probes its direct link to every peer, and the probes carry the sender's view of its own links.
+//! From these reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al.,
+//! "Toward a Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted
+//! in probe intervals, so a process pause of any length counts as one. Routes affect only availability.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -124,10 +124,12 @@ impl RouteTable {
         let preferred = self.preferred_route(peer);
         let current_ms = self.round_trip_over(current, peer);
         let patience = match (current, preferred) {
-            // Without the delay, a peer that has just failed would still look reachable in the reports of the others.
+            // Without the delay, a peer that has just failed would still look reachable in the reports of the
+            // others.
             (Route::Direct, _) => Some(REROUTE_AFTER),
             _ if current_ms.is_none() => Some(0),
-            // A change of route fails the calls in flight, so it must not follow every recovery of a flapping link.
+            // A change of route fails the calls in flight, so it must not follow every recovery of a flapping
+            // link.
             (_, Route::Direct) => Some(RETURN_TO_DIRECT_AFTER),
             _ => {
                 let preferred_ms = self.round_trip_over(preferred, peer);
@@ -154,8 +156,8 @@ impl RouteTable {
         let is_relayed = self.reported(peer, self.node).is_some_and(|link| link.route != Route::Direct);
         let is_silent = self.peers.get(&peer).is_none_or(|path| path.report_age > PROBES_MISSED_MAX);
         let rank = |route: Route| {
-            // If both ends can use a relay, each does. Otherwise each could wait for the other to connect. The last
-            // report of a silent peer may predate the fault.
+            // If both ends can use a relay, each does. Otherwise each could wait for the other to connect.
+            // The last report of a silent peer may predate the fault.
             let is_last_resort = route == Route::Reverse && (is_relayed || is_silent);
             Some((is_last_resort, self.round_trip_over(route, peer)?, route))
         };
@@ -217,8 +219,8 @@ fn median(samples: &VecDeque<u32>) -> Option<u32> {
     sorted.get(sorted.len().saturating_sub(1) / 2).copied()
 }
 
-/// Returns whether a round trip is so much longer than `other_ms` that a change is worth its disruption. `None` is
-/// infinitely long. The margins keep jitter from moving routes and leaderships back and forth.
+/// Returns whether a round trip is so much longer than `other_ms` that a change is worth its disruption.
+/// `None` is infinitely long. The margins keep jitter from moving routes and leaderships back and forth.
 fn is_far_slower(round_trip_ms: Option<u32>, other_ms: u32) -> bool {
     round_trip_ms.is_none_or(|ms| ms > ROUND_TRIP_SLOW_MS && ms > other_ms.saturating_add(other_ms / 2))
 }
@@ -228,8 +230,8 @@ fn is_far_slower(round_trip_ms: Option<u32>, other_ms: u32) -> bool {
 pub struct Connectivity(BTreeMap<NodeId, LinkReport>);
 
 impl Connectivity {
-    /// Returns the round trip in which `node` reaches a majority of `voters` without a relay, in ms. Returns `None` if
-    /// it reaches no majority that way, or has sent no recent report.
+    /// Returns the round trip in which `node` reaches a majority of `voters` without a relay, in ms. Returns
+    /// `None` if it reaches no majority that way, or has sent no recent report.
     pub fn quorum_round_trip_ms(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<u32> {
         self.0.get(&node)?;
         let mut round_trips: Vec<u32> =

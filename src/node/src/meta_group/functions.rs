@@ -1,7 +1,7 @@
 //! The function libraries of the cluster. They are one key of the meta group, so every change is atomic.
 //!
-//! A node keeps a decoded copy, and uses it only after a linearizable read has confirmed its version. That read transfers no
-//! code, and concurrent readers share its read index.
+//! A node keeps a decoded copy, and uses it only after a linearizable read has confirmed its version. That
+//! read transfers no code, and concurrent readers share its read index.
 
 use std::sync::Arc;
 
@@ -51,8 +51,8 @@ impl Functions {
         self.copy.lock().libraries.clone()
     }
 
-    /// Applies `change` by compare-and-set, and again after a conflict. Nothing is written if `change` fails, which the inner
-    /// result reports, or if it leaves the libraries as they are.
+    /// Applies `change` by compare-and-set, and again after a conflict. Nothing is written if `change` fails,
+    /// which the inner result reports, or if it leaves the libraries as they are.
     ///
     /// # Errors
     /// If the libraries would exceed their limits, or the write fails.

@@ -1,8 +1,8 @@
 //! Creating, updating and removing namespaces. Their settings are part of the cluster metadata.
 //!
 //! A namespace's id is its Redis database number, and token rules store that number. The numbers below
-//! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with a
-//! new namespace, ceases to exist with it, and is assigned only once.
+//! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with
+//! a new namespace, ceases to exist with it, and is assigned only once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,8 +76,8 @@ impl Namespaces {
         Ok(changed.await?.settings)
     }
 
-    /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is one.
-    /// Nothing changes on failure.
+    /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is
+    /// one. Nothing changes on failure.
     pub async fn configure(
         &self,
         name: &str,
@@ -141,7 +141,8 @@ impl Namespaces {
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
     }
 
-    /// A database outlives its name and can be used again, so a remaining rule would cover the next user's keys.
+    /// A database outlives its name and can be used again, so a remaining rule would cover the next user's
+    /// keys.
     async fn check_no_user_refers_to(&self, id: NamespaceId) -> Result<()> {
         let registry = self.users.list().await.map_err(nothing_written)?;
         let refers =
@@ -163,11 +164,12 @@ impl Namespaces {
         KnownNames(self.metadata.get())
     }
 
-    /// Checks that a name which is missing from `known` does not exist. It may have been created through another
-    /// node, before this node learned of it.
+    /// Checks that a name which is missing from `known` does not exist. It may have been created through
+    /// another node, before this node learned of it.
     ///
     /// # Errors
-    /// `not-ready` if `known` was stale, once this node has caught up. The error of the read without a quorum.
+    /// `not-ready` if `known` was stale, once this node has caught up. The error of the read without a
+    /// quorum.
     pub async fn check_current(&self, known: KnownNames) -> Result<()> {
         let (current, _) = self.metadata.read().await.map_err(nothing_written)?;
         let has_all = |local: &Option<Arc<ClusterMetadata>>| {
@@ -186,10 +188,11 @@ impl Namespaces {
         ))
     }
 
-    /// Waits until this node knows database `id`, if the meta group has assigned that number through another node.
-    /// Returns immediately for a number that this node knows or that cannot be assigned.
+    /// Waits until this node knows database `id`, if the meta group has assigned that number through another
+    /// node. Returns immediately for a number that this node knows or that cannot be assigned.
     ///
-    /// Without a quorum the wait ends by `deadline`, and the local copy of the cluster metadata may still be stale.
+    /// Without a quorum the wait ends by `deadline`, and the local copy of the cluster metadata may still be
+    /// stale.
     pub async fn catch_up_to_database(&self, id: NamespaceId, deadline: Instant) {
         if !(self.databases()..DATABASES_MAX).contains(&id) {
             return;
@@ -212,8 +215,8 @@ impl Namespaces {
         NUMBERED_NAMESPACES + self.requests.router.metadata.namespaces_created()
     }
 
-    /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the
-    /// cluster metadata.
+    /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of
+    /// the cluster metadata.
     #[inline]
     pub fn exists(&self, id: NamespaceId) -> bool {
         id < NUMBERED_NAMESPACES

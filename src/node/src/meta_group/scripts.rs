@@ -44,7 +44,8 @@ impl Scripts {
         Ok(self.metadata.read_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
-    /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `user`, unless that ID is empty.
+    /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `user`, unless that ID is
+    /// empty.
     pub async fn load(&self, sha: &str, code: Bytes, user: &str) -> Result<()> {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
@@ -76,8 +77,8 @@ impl Scripts {
         ))
     }
 
-    /// Returns the transaction that adds a script to a user's ledger: a hash with the size of each of its scripts, whose
-    /// fields expire with them.
+    /// Returns the transaction that adds a script to a user's ledger: a hash with the size of each of its
+    /// scripts, whose fields expire with them.
     async fn charge(&self, user: &str, sha: &str, bytes: usize) -> Result<Txn> {
         let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;

@@ -158,8 +158,8 @@ impl MetadataStore {
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the
-    /// metadata. The stored user registry is passed to `on_users` whenever the replica changes. `on_metadata` gets each
-    /// version before anything else can see it.
+    /// metadata. The stored user registry is passed to `on_users` whenever the replica changes. `on_metadata`
+    /// gets each version before anything else can see it.
     pub async fn follow(
         self: Arc<Self>,
         on_users: impl Fn(Option<Lookup>),
@@ -180,8 +180,8 @@ impl MetadataStore {
             {
                 seen = entry.version;
                 match parse::<ClusterMetadata>(&entry) {
-                    // It predates a recovery. Without metadata the node serves nothing, so no client can use a
-                    // slot that still has two owners.
+                    // It predates a recovery. Without metadata the node serves nothing, so no client can use
+                    // a slot that still has two owners.
                     Ok(metadata) if self.storage.cluster_id().is_some_and(|id| id != metadata.cluster_id) => {
                     }
                     Ok(metadata) => {

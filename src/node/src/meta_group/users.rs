@@ -1,4 +1,5 @@
-//! Users and tokens. The user registry is stored in the meta group, and every node's authenticator follows it.
+//! Users and tokens. The user registry is stored in the meta group, and every node's authenticator follows
+//! it.
 //!
 //! Updates reach a node in two ways: from its local meta group replica as soon as they are applied, and from
 //! a linearizable read every `USERS_CONFIRM_INTERVAL`. Only that read proves to the authenticator that its
@@ -30,8 +31,8 @@ use crate::errors::{conflict, invalid_value, nothing_written};
 use crate::limits::{META_CONFLICTS_MAX, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY};
 use crate::meta_group::store::{MetadataStore, parse, to_json, users_key};
 
-/// An empty file in the data directory, which says that the user `default` has been changed. After a restart the local
-/// replica may show an older registry, and without this file the node would take itself for open.
+/// An empty file in the data directory, which says that the user `default` has been changed. After a restart
+/// the local replica may show an older registry, and without this file the node would take itself for open.
 const CHANGED_DEFAULT_FILE: &str = "default-user-changed";
 
 /// The properties of a token to create.
@@ -70,7 +71,8 @@ impl UserSettings {
             config.acl_file.is_none() || config.acl_users.is_none(),
             "users are defined both in the configuration and in an ACL file; as in Redis, use only one of them"
         );
-        // A new cluster has no named namespaces, but the file of an older one may mention some. They allow nothing here.
+        // A new cluster has no named namespaces, but the file of an older one may mention some. They allow
+        // nothing here.
         let namespace = |name: &str| Some(assumed_namespace(name));
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
@@ -117,8 +119,8 @@ fn configured_users(config: &Config, context: RuleContext<'_>) -> anyhow::Result
 
 /// Lists and changes the users of the cluster.
 ///
-/// This node applies a change at once. Other nodes apply it within `USERS_CONFIRM_INTERVAL` plus a round trip, and a
-/// partitioned one stops accepting any user within `USERS_UNCONFIRMED_MAX`.
+/// This node applies a change at once. Other nodes apply it within `USERS_CONFIRM_INTERVAL` plus a round
+/// trip, and a partitioned one stops accepting any user within `USERS_UNCONFIRMED_MAX`.
 pub struct Users {
     config: Arc<Config>,
     metadata: Arc<MetadataStore>,
@@ -158,8 +160,9 @@ impl Users {
         }
     }
 
-    /// Applies the users of the configuration, and warns of those that differ in the cluster. `previous` is what this
-    /// function returned at the node's last start. Without it, the users only seed a cluster that has none.
+    /// Applies the users of the configuration, and warns of those that differ in the cluster. `previous` is
+    /// what this function returned at the node's last start. Without it, the users only seed a cluster that
+    /// has none.
     ///
     /// # Errors
     /// If the meta group is unavailable. The call may be repeated.
@@ -315,7 +318,8 @@ impl Users {
         write_file(file.to_owned(), acl_file::format(self.list().await?.for_file())).await
     }
 
-    /// Returns the function that looks up namespaces. Rules store numbers, so a stale name could grant access to another one.
+    /// Returns the function that looks up namespaces. Rules store numbers, so a stale name could grant access
+    /// to another one.
     async fn namespace_numbers(&self) -> Result<impl Fn(&str) -> Option<NamespaceId> + use<>> {
         let metadata = self.metadata.read_for_update().await?;
         Ok(move |name: &str| metadata.namespace(name))

@@ -25,7 +25,8 @@ impl LocalMetadata {
         self.current.load_full()
     }
 
-    /// Looks something up. Unlike [`Self::get`], this does not update the reference count that all threads share.
+    /// Looks something up. Unlike [`Self::get`], this does not update the reference count that all threads
+    /// share.
     pub(crate) fn with<T>(&self, look_up: impl FnOnce(&ClusterMetadata) -> T) -> Option<T> {
         let current = self.current.load();
         current.as_deref().map(look_up)

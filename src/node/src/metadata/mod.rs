@@ -93,13 +93,15 @@ pub struct ClusterMetadata {
     pub removed: BTreeSet<NodeId>,
     /// The nodes from which the rebalancer moves all replicas.
     pub drained: BTreeSet<NodeId>,
-    /// The nodes that lost their data directory and have joined again under a new id. The rebalancer removes them.
+    /// The nodes that lost their data directory and have joined again under a new id. The rebalancer removes
+    /// them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced: BTreeSet<NodeId>,
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
     pub groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// Whether the rebalancer adds groups as the cluster grows. False once an operator has chosen their number.
+    /// Whether the rebalancer adds groups as the cluster grows. False once an operator has chosen their
+    /// number.
     #[serde(default)]
     pub adds_groups: bool,
     /// The number of voters that each data group should have.
@@ -322,7 +324,8 @@ impl ClusterMetadata {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
         let old = self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
-        // The node has its data and has only moved: another node took its address before it reported the new one.
+        // The node has its data and has only moved: another node took its address before it reported the new
+        // one.
         if old.is_some_and(|old| old.peer != spec.peer) && self.replaced.remove(&spec.id) {
             self.drained.remove(&spec.id);
         }
@@ -361,8 +364,8 @@ impl ClusterMetadata {
         self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
     }
 
-    /// Returns the number of voters below which a group is degraded. A cluster that has only ever had one node is a single
-    /// server by intention, whatever its replication factor.
+    /// Returns the number of voters below which a group is degraded. A cluster that has only ever had one
+    /// node is a single server by intention, whatever its replication factor.
     pub fn voters_required(&self, group: GroupId) -> usize {
         match group {
             _ if self.nodes.len() == 1 && self.removed.is_empty() => 1,
@@ -387,7 +390,8 @@ impl ClusterMetadata {
         self.manual_voters.get(&group).copied().unwrap_or(self.replication_factor)
     }
 
-    /// Returns whether a node is listed as a replica of a group, or an unfinished addition may have made it one.
+    /// Returns whether a node is listed as a replica of a group, or an unfinished addition may have made it
+    /// one.
     pub fn may_have_replica(&self, group: GroupId, node: NodeId) -> bool {
         let is_unfinished = |operation: &Operation| {
             operation.group == Some(group)
@@ -415,7 +419,8 @@ impl ClusterMetadata {
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
     }
 
-    /// Returns whether a replica is being added to a group. A new leader would send its snapshot from the start.
+    /// Returns whether a replica is being added to a group. A new leader would send its snapshot from the
+    /// start.
     pub fn is_adding_replica(&self, group: GroupId) -> bool {
         self.running().any(|operation| {
             operation.group == Some(group) && REPLICA_ADDITION_KINDS.contains(&operation.kind.as_str())

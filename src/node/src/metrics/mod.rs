@@ -1,6 +1,7 @@
 //! The metrics of a node as Prometheus text: its groups, log, disk, connections and process.
 //!
-//! `docs/reference/metrics.md` lists all of them. A test compares that list with the metrics that a node exports.
+//! `docs/reference/metrics.md` lists all of them. A test compares that list with the metrics that a node
+//! exports.
 
 mod groups;
 pub(crate) mod process;

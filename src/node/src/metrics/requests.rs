@@ -1,6 +1,7 @@
 //! This node's metrics of reads, scans and writes, by protocol: number, consistency, outcome and duration.
 //!
-//! Counting takes no lock. Each thread has a table of atomics. Its size is fixed, so no client can make it grow.
+//! Counting takes no lock. Each thread has a table of atomics. Its size is fixed, so no client can make it
+//! grow.
 
 use std::array;
 use std::fmt::Display;
@@ -95,7 +96,8 @@ impl OperationMetrics {
         self.logged_reads.local()[usize::from(!is_hit)].fetch_add(1, Relaxed);
     }
 
-    /// Returns how many lookups of this node's clients found a key, and how many did not. Failed ones are not counted.
+    /// Returns how many lookups of this node's clients found a key, and how many did not. Failed ones are not
+    /// counted.
     pub fn hits_and_misses(&self) -> [u64; 2] {
         [0, 1].map(|found| {
             let reads = self.tables.copies().flatten().flat_map(|table| &table.reads);

@@ -4,9 +4,9 @@
 //! part    PART_FORMAT u8, transfer id, sequence, size of the value, state without the value, (length, chunk) …
 //! ```
 //!
-//! The source's leader keeps a copy-on-write clone of the value, and encodes one part for each request. The destination
-//! stages the chunks in the key's group, so any of its nodes can take the next part. The last part merges the state as
-//! usual, which makes the value visible unless a newer state has arrived meanwhile.
+//! The source's leader keeps a copy-on-write clone of the value, and encodes one part for each request. The
+//! destination stages the chunks in the key's group, so any of its nodes can take the next part. The last
+//! part merges the state as usual, which makes the value visible unless a newer state has arrived meanwhile.
 
 use std::sync::Arc;
 
@@ -131,7 +131,8 @@ impl ReceivedPart {
     }
 }
 
-/// Builds an entry from the parts of a transfer, for a destination that is not a cluster and so cannot stage them.
+/// Builds an entry from the parts of a transfer, for a destination that is not a cluster and so cannot stage
+/// them.
 #[derive(Debug, Default)]
 pub struct PartAssembler {
     value: ValueAssembler,
@@ -206,8 +207,9 @@ impl Requests {
         self.router.storage.views.piece(view_id, Bytes::new()).await.map_err(Declined::Error)
     }
 
-    /// Returns the key's state in the local map, which is at least as new as an earlier read at group time `time_ms`.
-    /// A query would not do, because its result ends after a large value and so would lack the stamp.
+    /// Returns the key's state in the local map, which is at least as new as an earlier read at group time
+    /// `time_ms`. A query would not do, because its result ends after a large value and so would lack the
+    /// stamp.
     fn applied_state(&self, start: &TransferStart, time_ms: u64) -> Result<MirroredState> {
         let group = start.group;
         let moved = || Error::of_read(ErrorKind::Moving, "the key's slot has moved; try again").group(group);
@@ -258,7 +260,8 @@ impl Requests {
     }
 }
 
-/// The state of one key, in parts for [`Mirror::merge_part`] or [`Mirror::merge`]. Dropping it cancels the transfer.
+/// The state of one key, in parts for [`Mirror::merge_part`] or [`Mirror::merge`]. Dropping it cancels the
+/// transfer.
 pub struct MirroredParts {
     requests: Arc<Requests>,
     view: ViewReader,
@@ -314,7 +317,8 @@ impl Mirror<'_> {
     /// Stages a part from another cluster. The counts are zero while more parts are needed.
     ///
     /// # Errors
-    /// If the part is invalid, the value does not fit, or the earlier parts are gone. The transfer is then aborted.
+    /// If the part is invalid, the value does not fit, or the earlier parts are gone. The transfer is then
+    /// aborted.
     pub async fn merge_part(
         &self,
         namespace: &str,

@@ -6,8 +6,8 @@
 //! ([`Breaker`]) protects a failing origin. Limits are per namespace, so a slow origin does not affect the
 //! others.
 //!
-//! With [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache. It fetches the key within the same limits,
-//! and stores nothing.
+//! With [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache. It fetches the key within the
+//! same limits, and stores nothing.
 
 mod circuit_breaker;
 mod origin;
@@ -51,7 +51,8 @@ pub enum LoadedKey {
 }
 
 impl LoadedKey {
-    /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients do not cache it either.
+    /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients
+    /// do not cache it either.
     pub fn complete(&self, found: &mut ReadOk) {
         if let (Self::Uncached(value, content) | Self::Bypassed(Some((value, content))), None) =
             (self, &found.entry)
@@ -307,7 +308,8 @@ impl ReadThrough<'_> {
             }
         };
         if !matches!(written, Ok(WriteOk { reply: Reply::Written(_), .. })) {
-            // A value that does not fit leaves its lease in place. The reader need not wait for an unavailable group again.
+            // A value that does not fit leaves its lease in place. The reader need not wait for an
+            // unavailable group again.
             let node = self.node.clone();
             let key = key.clone();
             let deadline = Instant::now() + LOAD_WRITE_WITHIN;

@@ -40,7 +40,8 @@ impl Fetcher {
         key: &Key,
         bytes_max: usize,
     ) -> Result<OriginResponse, String> {
-        // The URL of the empty key names something else, such as a list of all resources. So does that of `..`.
+        // The URL of the empty key names something else, such as a list of all resources. So does that of
+        // `..`.
         let url = settings.url_of(&encode(key.user_key()));
         if !(1..=LOADED_KEY_BYTES_MAX).contains(&key.user_key().len())
             || count_dot_segments(&url) > count_dot_segments(&settings.url_of("key"))
@@ -70,16 +71,16 @@ impl Fetcher {
     }
 }
 
-/// Counts the segments `.` and `..` in the path of a URL. Many servers decode escaped dots and slashes before they resolve
-/// those segments.
+/// Counts the segments `.` and `..` in the path of a URL. Many servers decode escaped dots and slashes before
+/// they resolve those segments.
 fn count_dot_segments(url: &str) -> usize {
     let path = url.split('?').next().unwrap_or_default().to_ascii_lowercase();
     let path = path.replace("%2f", "/").replace("%5c", "/").replace("%2e", ".");
     path.split('/').filter(|segment| matches!(*segment, "." | "..")).count()
 }
 
-/// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it must not be cached.
-/// `no-cache` counts as that, because the loader does not revalidate.
+/// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it
+/// must not be cached. `no-cache` counts as that, because the loader does not revalidate.
 fn expiry(headers: &HeaderMap) -> Option<Expiry> {
     let mut max_age = None;
     let mut shared_max_age = None;

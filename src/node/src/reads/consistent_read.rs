@@ -1,9 +1,9 @@
 //! Consistent multi-key reads across groups.
 //!
-//! The groups are read at slightly different times, even if all their replicas are on this node. If no key has changed
-//! since the read began, the results are a snapshot as of that start. A local replica shows this without a message.
-//! Otherwise the groups are queried again. If no key has changed, the results are a snapshot as of a time between the
-//! two rounds. Keys that keep changing are read in a transaction.
+//! The groups are read at slightly different times, even if all their replicas are on this node. If no key
+//! has changed since the read began, the results are a snapshot as of that start. A local replica shows this
+//! without a message. Otherwise the groups are queried again. If no key has changed, the results are a
+//! snapshot as of a time between the two rounds. Keys that keep changing are read in a transaction.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -100,8 +100,8 @@ impl Reader {
         if found.entry.is_some() {
             return start.has_entry_of(found);
         }
-        // An absent key may have been deleted or have expired since. Only a replica that has all changes up to the
-        // read can rule that out.
+        // An absent key may have been deleted or have expired since. Only a replica that has all changes up
+        // to the read can rule that out.
         let Some(absent @ Condition::AbsentSince(_)) = start.condition else { return false };
         let Some(replica) = self.router.storage.replicas.get(start.group) else { return false };
         let map = replica.map().read();

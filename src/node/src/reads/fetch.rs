@@ -1,5 +1,5 @@
-//! Gives a request all elements of a large collection: a copy-on-write clone from this node's replica, or else a copy
-//! that is fetched from the leader in chunks.
+//! Gives a request all elements of a large collection: a copy-on-write clone from this node's replica, or
+//! else a copy that is fetched from the leader in chunks.
 //!
 //! The leader keeps its clone until the fetch is released, so that a later fetch needs only the changes.
 
@@ -34,7 +34,8 @@ pub(crate) struct FetchStart {
     base: Option<u64>,
 }
 
-/// An entry without its value, and whether the chunks carry only changes. `None` if the key has no collection.
+/// An entry without its value, and whether the chunks carry only changes. `None` if the key has no
+/// collection.
 type Opened = Option<(Entry, bool)>;
 
 /// A collection that was fetched from another node, which keeps its clone until this is dropped.
@@ -58,7 +59,8 @@ impl Views {
         (entry.version >= version && matches!(entry.content, Content::Collection(_))).then_some(entry)
     }
 
-    /// See [`crate::Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only changes.
+    /// See [`crate::Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only
+    /// changes.
     pub async fn fetch_collection(
         &self,
         key: &Key,

@@ -1,7 +1,8 @@
 //! Follower reads: linearizable reads from a local replica that does not lead its group.
 //!
-//! The reads that wait for one peer form a [batch](quorate_common::batching), whose request covers all their groups. A read
-//! never joins a request in flight, because a write that precedes the read may be newer than that request's read index.
+//! The reads that wait for one peer form a [batch](quorate_common::batching), whose request covers all their
+//! groups. A read never joins a request in flight, because a write that precedes the read may be newer than
+//! that request's read index.
 //!
 //! Nothing here fails a read. If there is no usable read index, the router forwards the read to the leader.
 
@@ -120,8 +121,8 @@ impl Reader {
         join_all(responses).await
     }
 
-    /// Executes a linearizable or lease read on the local follower replica. Returns `None` if the leader must execute
-    /// it.
+    /// Executes a linearizable or lease read on the local follower replica. Returns `None` if the leader must
+    /// execute it.
     pub(super) async fn read_as_follower(
         &self,
         replica: &Arc<Group>,

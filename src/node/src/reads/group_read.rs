@@ -50,8 +50,8 @@ impl Reader {
         }
     }
 
-    /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
-    /// any replica.
+    /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is
+    /// local, at any replica.
     pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
@@ -103,8 +103,8 @@ impl Reader {
         if self.router.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
             return None;
         }
-        // A replica that is still being added, or was just removed, may be unable to bound its staleness. The node
-        // then forwards the read, as it does without a replica.
+        // A replica that is still being added, or was just removed, may be unable to bound its staleness. The
+        // node then forwards the read, as it does without a replica.
         let is_unlisted = |metadata: &ClusterMetadata| {
             metadata.groups.get(&read.group).is_some_and(|nodes| !nodes.contains(&self.router.id))
         };
@@ -147,8 +147,8 @@ impl Reader {
             if let Ok(response) = timeout(wait, &mut call).await {
                 break response;
             }
-            // The first timeout may be a lost response. After that, a responsive leader is probably still executing a
-            // heavy read or sending a large value, which another retry would only start again.
+            // The first timeout may be a lost response. After that, a responsive leader is probably still
+            // executing a heavy read or sending a large value, which another retry would only start again.
             let is_first_timeout = !has_timed_out.swap(true, Ordering::Relaxed);
             let is_replaced = self.router.presumed_leader(read.group).is_some_and(|leader| leader != node);
             if is_first_timeout || is_replaced || self.router.is_unresponsive(node) {

@@ -1,7 +1,8 @@
 //! Completes heavy reads off the event loop (`docs/design/large-values.md`).
 //!
-//! A replica returns a frozen clone for a heavy read. The reader on the same node works on that clone. For a peer, the
-//! replica's node executes the command, or keeps the clone of a range read and serves it piece by piece.
+//! A replica returns a frozen clone for a heavy read. The reader on the same node works on that clone. For a
+//! peer, the replica's node executes the command, or keeps the clone of a range read and serves it piece by
+//! piece.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
 use crate::{ReadOk, rpc};
 
-/// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
-/// view.
+/// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it
+/// releases the view.
 pub struct RangeReader {
     views: Arc<Views>,
     view: ViewReader,
@@ -128,7 +129,8 @@ impl Views {
         }
     }
 
-    /// Replaces frozen clones with replies or view handles, and truncates the results to the size of one response.
+    /// Replaces frozen clones with replies or view handles, and truncates the results to the size of one
+    /// response.
     fn complete_for_peer(
         &self,
         group: GroupId,
@@ -145,7 +147,8 @@ impl Views {
                     if let Content::Collection(collection) = &mut entry.content {
                         *collection = collection.kind().empty();
                     }
-                    // The peer streams only the first such reply of a pipeline, and then repeats the later reads.
+                    // The peer streams only the first such reply of a pipeline, and then repeats the later
+                    // reads.
                     count += 1;
                     break;
                 }

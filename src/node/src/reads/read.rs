@@ -28,7 +28,8 @@ use crate::{Read, ReadOk};
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
-/// The reads of a request that go to one group with one consistency level, and their positions in the request.
+/// The reads of a request that go to one group with one consistency level, and their positions in the
+/// request.
 type GroupReads = BTreeMap<(GroupId, u8), (Vec<Read>, Vec<usize>)>;
 
 impl Reader {
@@ -38,8 +39,8 @@ impl Reader {
         self.read_at_least(reads, reads.len(), deadline).await
     }
 
-    /// Like [`Self::read_many`] for the first `required` reads. The results end before the first of the others that is not
-    /// done once they are as large as one response of a group.
+    /// Like [`Self::read_many`] for the first `required` reads. The results end before the first of the
+    /// others that is not done once they are as large as one response of a group.
     pub(crate) async fn read_at_least(
         &self,
         reads: &[Read],
@@ -77,7 +78,8 @@ impl Reader {
         })?
     }
 
-    /// Continues [`Self::read_at_least`] after the leading reads that were `found`, with a request for each group.
+    /// Continues [`Self::read_at_least`] after the leading reads that were `found`, with a request for each
+    /// group.
     async fn read_remaining(
         &self,
         reads: &[Read],
@@ -153,7 +155,8 @@ impl Reader {
         sorted
     }
 
-    /// Executes reads of one consistency level in one group. Returns the leading results; the other reads must be retried.
+    /// Executes reads of one consistency level in one group. Returns the leading results; the other reads
+    /// must be retried.
     async fn read_keys(&self, group: GroupId, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         wait_for_evictions().await;
         let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
@@ -171,8 +174,8 @@ impl Reader {
         }
     }
 
-    /// Returns the results of the leading reads that this node's replica can serve without waiting: under a lease, as the
-    /// only member of its group, or if they `may_be_stale`. The values may still be compressed.
+    /// Returns the results of the leading reads that this node's replica can serve without waiting: under a
+    /// lease, as the only member of its group, or if they `may_be_stale`. The values may still be compressed.
     #[inline]
     fn read_at_once(&self, group: GroupId, reads: &[Read], may_be_stale: bool) -> Vec<Result<ReadOk>> {
         let consistency = reads[0].consistency;
@@ -206,8 +209,8 @@ impl Reader {
         )
     }
 
-    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the keys and
-    /// this node's prepares, and the values are small.
+    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the
+    /// keys and this node's prepares, and the values are small.
     pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
         let mut found = Vec::with_capacity(reads.len());
         let mut bytes = 0;

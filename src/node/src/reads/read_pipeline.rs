@@ -1,9 +1,9 @@
 //! Pipelined reads, which appear to execute in order although their groups are read concurrently.
 //!
-//! A key that has not changed since the reads began is as good as read at that moment. The first key that has changed
-//! was read at some later time, and so were the keys of the same group that directly follow it. The remaining reads
-//! may have happened earlier, so they are repeated. Each round therefore completes at least one read, regardless of
-//! concurrent writes.
+//! A key that has not changed since the reads began is as good as read at that moment. The first key that has
+//! changed was read at some later time, and so were the keys of the same group that directly follow it. The
+//! remaining reads may have happened earlier, so they are repeated. Each round therefore completes at least
+//! one read, regardless of concurrent writes.
 
 use std::iter::repeat_with;
 
@@ -65,8 +65,8 @@ impl Reader {
         results
     }
 
-    /// Returns the reads of the next round. It never ends between two keys of one group, which may belong to one
-    /// command.
+    /// Returns the reads of the next round. It never ends between two keys of one group, which may belong to
+    /// one command.
     fn next_round<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
         let group_of = |at: usize| self.router.group_of(reads[at].key.slot()).ok();
         let end = (ORDERED_READS_MAX..reads.len()).find(|&at| group_of(at) != group_of(at - 1));
@@ -74,7 +74,8 @@ impl Reader {
     }
 }
 
-/// Returns the number of leading results that appear to have been read in order. A failed read observes nothing.
+/// Returns the number of leading results that appear to have been read in order. A failed read observes
+/// nothing.
 fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &ReadOk) -> bool) -> usize {
     let mut latest: Option<&ReadOk> = None;
     for (at, found) in results.iter().enumerate() {

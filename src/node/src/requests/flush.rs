@@ -90,7 +90,8 @@ impl Requests {
             let batch = Batch::new(&[command(slots.clone())]);
             let kind = match self.writer.write_group(group, batch, deadline).await?.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
-                // A prepare was ahead in the log. The leader now knows its locks, and queues the next attempt.
+                // A prepare was ahead in the log. The leader now knows its locks, and queues the next
+                // attempt.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => continue,
                 Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,

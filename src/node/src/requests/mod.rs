@@ -1,4 +1,5 @@
-//! Divides a request among the groups of its keys, and passes the parts to the reader, the writer or the coordinator.
+//! Divides a request among the groups of its keys, and passes the parts to the reader, the writer or the
+//! coordinator.
 
 mod consistent_read;
 mod flush;
@@ -18,7 +19,8 @@ use crate::txn::Coordinator;
 use crate::txn::resolver::Resolver;
 use crate::writes::Writer;
 
-/// Executes requests for keys in any groups. Each of its parts owns its state, and uses only the parts before it.
+/// Executes requests for keys in any groups. Each of its parts owns its state, and uses only the parts before
+/// it.
 pub struct Requests {
     /// The slot table and the leaders.
     pub router: Arc<Router>,

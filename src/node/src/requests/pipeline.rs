@@ -1,8 +1,8 @@
 //! Executes the commands of a pipeline in program order (`docs/design/pipelines.md`).
 //!
-//! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment is one
-//! proposal if its keys are in one group, and otherwise one cross-group transaction. Without an order across
-//! groups, the commands of each group are a pipeline of their own.
+//! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment
+//! is one proposal if its keys are in one group, and otherwise one cross-group transaction. Without an order
+//! across groups, the commands of each group are a pipeline of their own.
 
 use std::collections::BTreeMap;
 use std::convert::identity;
@@ -36,7 +36,8 @@ use crate::{Completed, Few, Order, Stop, WriteOk};
 #[derive(Debug, Default)]
 struct Segment {
     indexes: Few<usize>,
-    /// The groups of the keys, sorted. Empty for a single command that spans groups and must commit separately.
+    /// The groups of the keys, sorted. Empty for a single command that spans groups and must commit
+    /// separately.
     groups: Few<GroupId>,
     /// The estimated size of the commands.
     bytes: usize,
@@ -49,8 +50,8 @@ enum ReplyLimit<'a> {
     Stop,
     /// The remaining commands fail. The counter has the bytes of the replies from all groups.
     Refuse(&'a AtomicUsize),
-    /// The replies count towards the client's memory, like the output buffer in Redis. The client could not resume,
-    /// because later commands have taken effect in other groups.
+    /// The replies count towards the client's memory, like the output buffer in Redis. The client could not
+    /// resume, because later commands have taken effect in other groups.
     ChargeClient,
 }
 
@@ -73,7 +74,8 @@ impl Requests {
             (false, Some(_)) => ReplyLimit::ChargeClient,
             (false, None) => ReplyLimit::Stop,
         };
-        // A group holds back the commands after a retried one only within a proposal, which `async` writes lack.
+        // A group holds back the commands after a retried one only within a proposal, which `async` writes
+        // lack.
         let weakest = if is_unordered { weakest } else { weakest.min(ReplicationMode::SemiSync) };
         let mut results = if let Some(by_group) = by_group {
             let pipelines = by_group.iter().map(|indexes| {
@@ -153,7 +155,8 @@ impl Requests {
             if first == writes.len() {
                 break;
             }
-            // The first command is always executed, so that a caller that submits the rest again makes progress.
+            // The first command is always executed, so that a caller that submits the rest again makes
+            // progress.
             let is_full = first > 0 && reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX;
             match limit {
                 ReplyLimit::Stop if is_full || first > 0 && started_at.elapsed() >= PIPELINE_TIME_SLICE => {
@@ -174,7 +177,8 @@ impl Requests {
 
     /// Returns the indexes of each group's commands, if there are several groups and no command spans them.
     fn divide_by_group(&self, writes: &[Command]) -> Option<Vec<Vec<usize>>> {
-        // With two versions of the slot table, two writes to one key could go to different groups at the same time.
+        // With two versions of the slot table, two writes to one key could go to different groups at the same
+        // time.
         let metadata = self.router.metadata()?;
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, write) in writes.iter().enumerate() {
@@ -183,8 +187,8 @@ impl Requests {
         (by_group.len() > 1).then(|| by_group.into_values().collect())
     }
 
-    /// Returns whether the settings relax the order of these writes. Those that return stored data are excluded,
-    /// because large replies would interrupt them at a different command in each group.
+    /// Returns whether the settings relax the order of these writes. Those that return stored data are
+    /// excluded, because large replies would interrupt them at a different command in each group.
     fn may_reorder(&self, writes: &[Command]) -> bool {
         mutant!(ReorderPipeline => return true);
         let is_exempt = |metadata: &ClusterMetadata| {
@@ -196,8 +200,8 @@ impl Requests {
             && !writes.iter().any(Command::may_return_data)
     }
 
-    /// Executes a segment that spans groups, and records the results that are final. If it is too large, returns the
-    /// number of commands for the next segment.
+    /// Executes a segment that spans groups, and records the results that are final. If it is too large,
+    /// returns the number of commands for the next segment.
     async fn write_to_groups(
         &self,
         Segment { indexes, groups, .. }: Segment,
@@ -253,8 +257,8 @@ impl Requests {
             && error.group.is_some_and(|group| self.router.outage_of(group).is_some())
     }
 
-    /// Decides which commands fail after a segment has failed as a whole with `error`. Returns the number of commands
-    /// for the next segment, if that must be smaller.
+    /// Decides which commands fail after a segment has failed as a whole with `error`. Returns the number of
+    /// commands for the next segment, if that must be smaller.
     fn limit_failure(
         &self,
         error: Error,
@@ -266,7 +270,8 @@ impl Requests {
             |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
         match error.kind {
             _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
-            // Only the commands for that group fail. A multiplexing client has unrelated ones in the same pipeline.
+            // Only the commands for that group fail. A multiplexing client has unrelated ones in the same
+            // pipeline.
             _ if self.is_outage(&error) => {
                 let mut resent = 0;
                 for (index, result) in results.iter_mut().enumerate().skip(segment.start) {
@@ -277,11 +282,12 @@ impl Requests {
                         resent += 1;
                     }
                 }
-                // The cause may be a lock that waits for the group. Halving isolates the command that needs it.
+                // The cause may be a lock that waits for the group. Halving isolates the command that needs
+                // it.
                 return (resent > 0).then(|| usize::div_ceil(resent, 2));
             }
-            // The deadline is near, so later commands would only get an unknown outcome. After a full disk, the caller
-            // may repeat the reads, which it could not if later writes had taken effect.
+            // The deadline is near, so later commands would only get an unknown outcome. After a full disk,
+            // the caller may repeat the reads, which it could not if later writes had taken effect.
             ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving | ErrorKind::DiskFull => {
                 fail_pending(results, &error);
             }
@@ -328,7 +334,8 @@ fn after_unknown_outcome() -> Error {
     Error::not_applied(ErrorKind::Timeout, detail)
 }
 
-/// Returns the longest prefix of the `pending` commands that can take effect in one step. It has at least one command.
+/// Returns the longest prefix of the `pending` commands that can take effect in one step. It has at least one
+/// command.
 ///
 /// # Errors
 /// If the first command cannot be routed.
@@ -340,7 +347,8 @@ fn next_segment(
     let mut segment = Segment::default();
     // The number of leading commands that are known to fit into a cross-group transaction.
     let mut joinable = 0;
-    // Each run of consecutive commands in one group, with its start. A command that spans groups has no group.
+    // Each run of consecutive commands in one group, with its start. A command that spans groups has no
+    // group.
     let mut runs: Few<(Option<GroupId>, usize)> = Few::new();
     for index in pending {
         let write = &writes[index];
@@ -387,15 +395,16 @@ fn next_segment(
     Ok(segment)
 }
 
-/// Returns the groups of a transaction's commands, or `None` if one of them spans groups or this is another command.
+/// Returns the groups of a transaction's commands, or `None` if one of them spans groups or this is another
+/// command.
 fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few<GroupId>> {
     let Command::Txn(txn) = command else { return None };
     let group_of = |nested: &Command| group_of_command(metadata, nested).ok().flatten();
     txn.commands.iter().map(group_of).collect()
 }
 
-/// Returns whether a command behaves the same as part of a larger transaction. The conditions of a transaction would
-/// reject all other commands too.
+/// Returns whether a command behaves the same as part of a larger transaction. The conditions of a
+/// transaction would reject all other commands too.
 fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
         Command::Txn(txn) if txn.watched.is_empty() && !txn.is_measured && !has_staged_value(txn) => {
@@ -406,8 +415,9 @@ fn can_join_txn(command: &Command) -> bool {
     commands.iter().all(|command| command.can_be_nested() && !command.may_be_too_costly())
 }
 
-/// Finds the first command that was refused for lack of space although it needs none. It is never one that precedes a
-/// write that may have taken effect, because its repetition would then observe or overwrite that write.
+/// Finds the first command that was refused for lack of space although it needs none. It is never one that
+/// precedes a write that may have taken effect, because its repetition would then observe or overwrite that
+/// write.
 fn first_refused_for_others(writes: &[Command], results: &[Result<WriteOk>]) -> Option<usize> {
     let may_have_written = |(command, result): (&Command, &Result<WriteOk>)| {
         !result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied))

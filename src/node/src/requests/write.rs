@@ -56,8 +56,8 @@ pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) ->
     }
 }
 
-/// Encodes the writes with these indexes. The namespaces of their keys decide about compression, and about the
-/// replication mode, which is at least `weakest`.
+/// Encodes the writes with these indexes. The namespaces of their keys decide about compression, and about
+/// the replication mode, which is at least `weakest`.
 fn encode_batch(
     metadata: Option<&ClusterMetadata>,
     writes: &[Command],

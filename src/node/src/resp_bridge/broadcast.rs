@@ -1,8 +1,8 @@
 //! Delivers Pub/Sub messages to every other node exactly once and in order (`docs/design/pipelines.md`).
 //!
-//! Each peer has an outbox of numbered messages, which are sent in batches until the peer acknowledges them. A publisher
-//! waits for the peers that are alive. For the others, the outbox keeps a limited backlog. If that overflows, the peer finds
-//! the missing numbers when it returns, and disconnects its subscribers.
+//! Each peer has an outbox of numbered messages, which are sent in batches until the peer acknowledges them.
+//! A publisher waits for the peers that are alive. For the others, the outbox keeps a limited backlog. If
+//! that overflows, the peer finds the missing numbers when it returns, and disconnects its subscribers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,7 +33,8 @@ const MESSAGE_EXTRA_BYTES: usize = 256;
 pub(crate) struct Broadcasts {
     requests: Arc<Requests>,
     started_at: Instant,
-    /// The bytes of messages to keep for a peer that is down or slow. If more are dropped, it disconnects its subscribers.
+    /// The bytes of messages to keep for a peer that is down or slow. If more are dropped, it disconnects its
+    /// subscribers.
     backlog_bytes_max: usize,
     outboxes: Mutex<BTreeMap<NodeId, Outbox>>,
     /// For each peer, its stream and the number of the next message to deliver.
@@ -80,7 +81,8 @@ impl Outbox {
         Self { stream: random::bits64(), ..Self::default() }
     }
 
-    /// Queues a message. Messages whose publishers still wait are never dropped, because they are the backpressure.
+    /// Queues a message. Messages whose publishers still wait are never dropped, because they are the
+    /// backpressure.
     fn push(&mut self, body: Bytes, bytes_max: usize) -> oneshot::Receiver<Bytes> {
         while self.bytes > bytes_max
             && self.messages.front().is_some_and(|oldest| oldest.response_tx.is_closed())
@@ -143,8 +145,8 @@ impl Broadcasts {
         }
     }
 
-    /// Delivers the new messages of a peer's batch, and returns a result for each message of a prefix of the batch. The
-    /// result of a message that is not delivered now is empty.
+    /// Delivers the new messages of a peer's batch, and returns a result for each message of a prefix of the
+    /// batch. The result of a message that is not delivered now is empty.
     pub(crate) fn receive(
         &self,
         from: NodeId,
@@ -185,8 +187,8 @@ impl Broadcasts {
         Ok(results.into())
     }
 
-    /// Queues a message for a peer. The future returns the peer's result, or `None` once the peer is down or has taken too
-    /// long. The message is delivered even then, and even if the future is dropped.
+    /// Queues a message for a peer. The future returns the peer's result, or `None` once the peer is down or
+    /// has taken too long. The message is delivered even then, and even if the future is dropped.
     pub(crate) fn send_message(
         self: &Arc<Self>,
         peer: NodeId,

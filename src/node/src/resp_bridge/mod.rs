@@ -38,11 +38,12 @@ pub struct JsonCommands {
 /// A channel, and a message for its subscribers.
 pub type ChannelMessage = (Bytes, Bytes);
 
-/// Orders the keyspace notifications of a group: the term and the index of a log entry, and a number within it. It is the
-/// same on all replicas.
+/// Orders the keyspace notifications of a group: the term and the index of a log entry, and a number within
+/// it. It is the same on all replicas.
 pub type KeyEventPosition = (u64, u64, u32);
 
-/// Consecutive keyspace notifications of one group. A new leader may repeat some that its predecessor has sent.
+/// Consecutive keyspace notifications of one group. A new leader may repeat some that its predecessor has
+/// sent.
 #[derive(Debug, Clone, Default)]
 pub struct KeyEventBatch {
     /// The group of the keys.
@@ -121,8 +122,9 @@ impl RespBridge {
         metadata.nodes.keys().copied().filter(|node| *node != self.requests.router.storage.id).collect()
     }
 
-    /// Queues a message for the RESP server of every other node, which receives it once and in order, or else disconnects
-    /// its subscribers. The future returns the responses of the nodes that are alive, and may be dropped.
+    /// Queues a message for the RESP server of every other node, which receives it once and in order, or else
+    /// disconnects its subscribers. The future returns the responses of the nodes that are alive, and may be
+    /// dropped.
     pub fn broadcast(&self, message: Bytes) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
         let mut responses = Vec::new();
         for peer in self.peers() {
@@ -132,7 +134,8 @@ impl RespBridge {
         async { join_all(responses).await.into_iter().flatten().collect() }
     }
 
-    /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down or slow.
+    /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down
+    /// or slow.
     pub async fn query_node(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
         if peer == self.requests.router.storage.id {
             return Some(self.redis()?.handle_query(query).await);

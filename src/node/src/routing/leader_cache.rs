@@ -73,7 +73,8 @@ impl Router {
         self.storage.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
-    /// Returns whether the failure detector suspects a node. This takes longer than [`Self::is_unresponsive`].
+    /// Returns whether the failure detector suspects a node. This takes longer than
+    /// [`Self::is_unresponsive`].
     pub(crate) fn has_failed(&self, node: NodeId) -> bool {
         self.storage.transport.health(node).is_some_and(|health| health.is_gone())
     }
@@ -93,8 +94,8 @@ impl Router {
         }
     }
 
-    /// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
-    /// otherwise last until its timeout.
+    /// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the
+    /// call would otherwise last until its timeout.
     pub(crate) async fn call_unless_failed(
         &self,
         node: NodeId,

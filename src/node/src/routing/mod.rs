@@ -1,7 +1,8 @@
 //! Routes a request to the local or remote replica that can serve it.
 //!
-//! A request is retried here only while it is certain that it was not proposed. One that is not proposed before
-//! its deadline fails with `no-leader`, not applied. The writer handles the writes whose outcome is unknown.
+//! A request is retried here only while it is certain that it was not proposed. One that is not proposed
+//! before its deadline fails with `no-leader`, not applied. The writer handles the writes whose outcome is
+//! unknown.
 
 mod leader_cache;
 mod outages;
@@ -74,7 +75,8 @@ impl Router {
         }
     }
 
-    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
+    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest
+    /// working link.
     pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
         timeout + REQUEST_ROUND_TRIPS * self.storage.transport.longest_round_trip()
     }
@@ -87,8 +89,8 @@ impl Router {
         self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 
-    /// Retries at the probable leader until an attempt finishes or the deadline passes. It does not wait for a group
-    /// that [is down](Self::is_down).
+    /// Retries at the probable leader until an attempt finishes or the deadline passes. It does not wait for
+    /// a group that [is down](Self::is_down).
     ///
     /// # Errors
     /// Those of an attempt. Otherwise `no-leader`, or `moving` if the group was removed; neither is applied.
@@ -153,8 +155,8 @@ impl Router {
 
     /// Returns the node to try: the probable leader, or else the replicas in rotation. Returns `None` if the
     /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
-    /// one. For a group that is down, only nodes that are known to be alive are tried, since the others could take
-    /// the whole timeout. That excludes a cached leader that joined without this node's knowledge.
+    /// one. For a group that is down, only nodes that are known to be alive are tried, since the others could
+    /// take the whole timeout. That excludes a cached leader that joined without this node's knowledge.
     fn target(&self, group: GroupId, tried: usize, is_down: bool) -> Option<NodeId> {
         let is_usable = |node: &NodeId| !is_down || self.storage.is_alive(*node);
         let has_leader =
@@ -258,8 +260,8 @@ pub(crate) fn record_forwarded(started: Instant) {
     trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
 
-/// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would otherwise
-/// have to report an unknown outcome.
+/// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would
+/// otherwise have to report an unknown outcome.
 pub(crate) fn wait_deadline(deadline: Instant) -> Instant {
     deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
 }

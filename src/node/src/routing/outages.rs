@@ -23,12 +23,14 @@ use crate::rpc::{Declined, Forwarded};
 pub(super) struct Outages(RwLock<BTreeMap<GroupId, Duration>>);
 
 impl Router {
-    /// Records the groups in which this node reaches no leader with a quorum, and for how long that has been so.
+    /// Records the groups in which this node reaches no leader with a quorum, and for how long that has been
+    /// so.
     pub fn set_outages(&self, outages: BTreeMap<GroupId, Duration>) {
         *self.outages.0.write() = outages;
     }
 
-    /// Returns whether a group has had no quorum for the request timeout. Requests do not wait for such a group.
+    /// Returns whether a group has had no quorum for the request timeout. Requests do not wait for such a
+    /// group.
     pub fn is_down(&self, group: GroupId) -> bool {
         self.outage_of(group).is_some_and(|outage| outage >= self.request_timeout())
     }
@@ -87,8 +89,8 @@ impl Router {
         if self.outages.0.read().is_empty() {
             return Ok(());
         }
-        // A coordinator that is alive has aborted its transaction by then. The first requests that met the lock are
-        // still waiting, so they learn the cause too.
+        // A coordinator that is alive has aborted its transaction by then. The first requests that met the
+        // lock are still waiting, so they learn the cause too.
         let patience = self.with_round_trips(self.request_timeout() / 2);
         let stalled_ms = replica.now_ms().saturating_sub(patience.as_millis() as u64);
         let map = replica.map().read();

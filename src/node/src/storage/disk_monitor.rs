@@ -1,9 +1,9 @@
 //! The disk monitor: tracks free space and decides whether clients may write.
 //!
-//! The log always leaves the space for the snapshot that frees it. If it reaches that limit, writes wait while the
-//! node takes the snapshot. That is no [`Shortage`], for which the leader rejects client writes (`disk-full`, not
-//! applied). Reads, Raft's own entries, metadata writes, ticks and purges always continue. Writes resume
-//! automatically at a higher threshold, so that a nearly full disk does not flap.
+//! The log always leaves the space for the snapshot that frees it. If it reaches that limit, writes wait
+//! while the node takes the snapshot. That is no [`Shortage`], for which the leader rejects client writes
+//! (`disk-full`, not applied). Reads, Raft's own entries, metadata writes, ticks and purges always continue.
+//! Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!
@@ -284,8 +284,8 @@ impl Storage {
         *state = DiskState { free_bytes, shortage, full, log_headroom_bytes };
     }
 
-    /// Waits until a write [fits](DiskMonitor::admits), or until it is known whether the data does. Writes that replace
-    /// data must not be refused, and only applying them shows whether they do.
+    /// Waits until a write [fits](DiskMonitor::admits), or until it is known whether the data does. Writes
+    /// that replace data must not be refused, and only applying them shows whether they do.
     pub(crate) async fn await_disk(&self, bytes: usize, deadline: Instant) {
         loop {
             self.poll_disk();

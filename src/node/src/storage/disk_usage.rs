@@ -17,8 +17,8 @@ pub(super) struct DataSizes {
 }
 
 impl DataSizes {
-    /// Returns the space for the next snapshot. It assumes that the data does not compress, because an estimate that
-    /// is too low would leave a log that can never be purged.
+    /// Returns the space for the next snapshot. It assumes that the data does not compress, because an
+    /// estimate that is too low would leave a log that can never be purged.
     pub(super) fn next_snapshot_bytes(&self) -> u64 {
         disk_bytes_for(self.largest_map)
     }
@@ -38,8 +38,8 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Returns the space that a node has in a data directory, which need not exist yet: the free space, and what its log
-/// and its snapshots take. Returns `None` if the file system does not report its size.
+/// Returns the space that a node has in a data directory, which need not exist yet: the free space, and what
+/// its log and its snapshots take. Returns `None` if the file system does not report its size.
 pub fn volume_bytes(data_dir: &Path) -> Option<u64> {
     let dir = std::path::absolute(data_dir).ok()?;
     let stat = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok())?;

@@ -1,8 +1,9 @@
-//! The registry of this node's frozen views: copy-on-write clones that outlive a request (`docs/design/large-values.md`).
+//! The registry of this node's frozen views: copy-on-write clones that outlive a request
+//! (`docs/design/large-values.md`).
 //!
-//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The pages that only views
-//! retain are measured periodically, count towards the node's memory, and are limited. Readers have only an ID, so a view
-//! can be dropped even if its reader has stalled.
+//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The pages
+//! that only views retain are measured periodically, count towards the node's memory, and are limited.
+//! Readers have only an ID, so a view can be dropped even if its reader has stalled.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,7 +45,8 @@ pub enum Frozen {
 /// What a view is for, which determines its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A streamed reply, a fetch or a mirror's transfer. Clients cause these, so they may retain only a share of memory.
+    /// A streamed reply, a fetch or a mirror's transfer. Clients cause these, so they may retain only a share
+    /// of memory.
     Client,
     /// A backup reads the view.
     Backup,
@@ -115,8 +117,8 @@ struct Sharing {
 }
 
 impl FrozenViews {
-    /// Returns an ID for a view. It is random, so that it is not reused after a restart, and so that a reader can release a
-    /// view even if the response that confirms it is lost.
+    /// Returns an ID for a view. It is random, so that it is not reused after a restart, and so that a reader
+    /// can release a view even if the response that confirms it is lost.
     pub fn new_id() -> u64 {
         random::bits64()
     }
@@ -195,8 +197,8 @@ impl FrozenViews {
         self.retained_bytes() > 0 || !self.views.lock().is_empty()
     }
 
-    /// Drops idle views, measures the others, and drops the largest until each purpose is within its limit. `map_of` returns
-    /// the present map of a group. This may take long, so it must not run on the event loop.
+    /// Drops idle views, measures the others, and drops the largest until each purpose is within its limit.
+    /// `map_of` returns the present map of a group. This may take long, so it must not run on the event loop.
     pub(crate) fn enforce_limits(&self, config: &Config, map_of: impl Fn(GroupId) -> Option<SharedMap>) {
         let Some(_measuring) = self.measuring.try_lock() else { return };
         let views = self.views.lock().clone();

@@ -1,8 +1,8 @@
 //! Detects a data directory that has files from different moments, as after an archive was unpacked over it.
 //!
-//! An old log beside newer snapshots is a valid state for Raft, and some crashes leave one. So the directory has one
-//! empty file whose name changes at each start and each snapshot. Unpacking an archive deletes nothing, and adds an older
-//! name. A crash cannot do that, because a rename is atomic.
+//! An old log beside newer snapshots is a valid state for Raft, and some crashes leave one. So the directory
+//! has one empty file whose name changes at each start and each snapshot. Unpacking an archive deletes
+//! nothing, and adds an older name. A crash cannot do that, because a rename is atomic.
 
 use std::fs::{self, File};
 use std::io;
@@ -42,7 +42,8 @@ impl Generation {
         Ok(generation)
     }
 
-    /// Begins the next generation. Blocks on the disk. A failure only weakens the check, so it needs no sync either.
+    /// Begins the next generation. Blocks on the disk. A failure only weakens the check, so it needs no sync
+    /// either.
     pub fn advance(&self) {
         let _renaming = self.renaming.lock();
         let path = |number: u64| self.dir.join(format!("{PREFIX}{number}"));

@@ -41,15 +41,18 @@ pub struct NodeIdentity {
     /// The recovery from a lost quorum that the cluster has not finished yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<PendingRecovery>,
-    /// What the node's configuration gave when it last started, or `None` before its first start in a cluster.
+    /// What the node's configuration gave when it last started, or `None` before its first start in a
+    /// cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configured: Option<Configured>,
-    /// The [fingerprints](super::dump_fingerprint) of the files of Redis that the node has written or has seen before.
+    /// The [fingerprints](super::dump_fingerprint) of the files of Redis that the node has written or has
+    /// seen before.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_dumps: BTreeSet<String>,
 }
 
-/// The values of a node's configuration that the cluster stores too, so that the next start can tell which have changed.
+/// The values of a node's configuration that the cluster stores too, so that the next start can tell which
+/// have changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configured {
     /// The text of each setting, by name.
@@ -114,7 +117,8 @@ impl IdentityFile {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Opens or creates the identity file of a data directory. Fails if the directory belongs to another node.
+    /// Opens or creates the identity file of a data directory. Fails if the directory belongs to another
+    /// node.
     pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);

@@ -167,8 +167,8 @@ impl Storage {
         self.config.store(Arc::new(config));
     }
 
-    /// Returns the memory limit of a node with this capacity. A peer's own report could predate the setting of the cluster, for
-    /// example after a restart, and a leader that believed it would evict keys.
+    /// Returns the memory limit of a node with this capacity. A peer's own report could predate the setting
+    /// of the cluster, for example after a restart, and a leader that believed it would evict keys.
     pub(crate) fn memory_max_of(&self, capacity: &Capacity) -> u64 {
         capacity.memory_max(*self.cluster_memory_max.lock())
     }
@@ -279,8 +279,9 @@ impl Storage {
         self.replicas.get(group).is_some()
     }
 
-    /// Waits while the heap leaves no space for the copies of further large requests. Call this before reading more of
-    /// one. The client buffers alone do not show that, because the writes of a disconnected client stay queued.
+    /// Waits while the heap leaves no space for the copies of further large requests. Call this before
+    /// reading more of one. The client buffers alone do not show that, because the writes of a disconnected
+    /// client stay queued.
     pub async fn await_heap(&self) {
         let plan = &self.replicas.deps().plan;
         let deadline = tokio::time::Instant::now() + HEAP_WAIT_MAX;
@@ -330,8 +331,8 @@ impl Storage {
         self.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
     }
 
-    /// Returns how many followers are guaranteed to have an acknowledged write: a majority minus the leader, in the smallest
-    /// of this node's data groups.
+    /// Returns how many followers are guaranteed to have an acknowledged write: a majority minus the leader,
+    /// in the smallest of this node's data groups.
     pub fn guaranteed_followers(&self) -> usize {
         self.data_groups().map(|group| group.status().voters().len() / 2).min().unwrap_or(0)
     }
@@ -363,7 +364,8 @@ impl Storage {
         }
     }
 
-    /// Closes the replicas that have committed entries which their groups have lost (`docs/design/recovery.md`).
+    /// Closes the replicas that have committed entries which their groups have lost
+    /// (`docs/design/recovery.md`).
     pub async fn close_diverged(&self) {
         for replica in self.replicas.all() {
             let (group, Some(divergence)) = (replica.id(), replica.status().divergence().await) else {

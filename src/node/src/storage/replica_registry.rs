@@ -26,7 +26,8 @@ pub struct Replicas {
     /// The groups that stay closed until a peer has sent a snapshot, each with the result of the last
     /// attempt.
     repairs: Mutex<BTreeMap<GroupId, (NeedsSnapshot, String)>>,
-    /// The groups that stay closed and keep their files, because these may be the last copy of acknowledged writes.
+    /// The groups that stay closed and keep their files, because these may be the last copy of acknowledged
+    /// writes.
     diverged: Mutex<BTreeMap<GroupId, Divergence>>,
     /// Where each group's log ended when it was deleted from this disk.
     floors: Mutex<BTreeMap<GroupId, LogFloor>>,
@@ -126,8 +127,8 @@ impl Replicas {
         self.close(id).await;
     }
 
-    /// Deletes the data of a replica that has diverged, so that its leader rebuilds it. `save_floor` first persists the
-    /// end of its log, and `forget` finally removes the record of the divergence.
+    /// Deletes the data of a replica that has diverged, so that its leader rebuilds it. `save_floor` first
+    /// persists the end of its log, and `forget` finally removes the record of the divergence.
     pub async fn clear_diverged(
         &self,
         id: GroupId,

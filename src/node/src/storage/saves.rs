@@ -1,5 +1,5 @@
-//! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`. With
-//! `--dbfilename`, a save also writes a dump.
+//! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`.
+//! With `--dbfilename`, a save also writes a dump.
 
 use std::fs::{self, File};
 use std::io;
@@ -41,8 +41,8 @@ pub enum SaveError {
 /// The state of this node's saves.
 #[derive(Debug, Clone, Copy)]
 pub struct SaveStatus {
-    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. With a dump, only
-    /// saves count. At first it is the time at which the node started.
+    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. With a
+    /// dump, only saves count. At first it is the time at which the node started.
     pub saved_ms: u64,
     /// How long the current save has been running, if there is one.
     pub running_for: Option<Duration>,
@@ -73,8 +73,8 @@ impl Saves {
         Self { saved_ms: wall_ms(), started_at: None, last_took: None, has_failed: false, count: 0 }
     }
 
-    /// Accounts for automatic snapshots, the oldest of which is from `oldest_ms`. Clients wait for the end of a save by
-    /// watching the time, so it does not change during one.
+    /// Accounts for automatic snapshots, the oldest of which is from `oldest_ms`. Clients wait for the end of
+    /// a save by watching the time, so it does not change during one.
     fn observe(&mut self, oldest_ms: u64) {
         if self.started_at.is_none() && oldest_ms > self.saved_ms {
             self.saved_ms = oldest_ms;
@@ -84,8 +84,8 @@ impl Saves {
 }
 
 impl Storage {
-    /// Starts a save in the background, and returns a future of its result. Dropping the future does not stop the save.
-    /// `dump` runs after the snapshots.
+    /// Starts a save in the background, and returns a future of its result. Dropping the future does not stop
+    /// the save. `dump` runs after the snapshots.
     ///
     /// # Errors
     /// [`SaveError::InProgress`] if a save is running.
@@ -140,15 +140,15 @@ impl Storage {
         SaveStatus { saved_ms, running_for, last_took, has_failed, count, changes, log_bytes }
     }
 
-    /// Returns the time of the oldest snapshot, or 0 if snapshots do not count as a save. A backup job that waits for
-    /// `LASTSAVE` would otherwise copy the previous dump.
+    /// Returns the time of the oldest snapshot, or 0 if snapshots do not count as a save. A backup job that
+    /// waits for `LASTSAVE` would otherwise copy the previous dump.
     fn oldest_snapshot_ms(&self) -> u64 {
         let times = self.data_groups().map(|group| self.snapshots.saved_ms(group.id()));
         times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(0)
     }
 
-    /// Renames a synced file to `dump`, so that the next start knows whichever of the two a crash leaves. Blocks on the
-    /// disk.
+    /// Renames a synced file to `dump`, so that the next start knows whichever of the two a crash leaves.
+    /// Blocks on the disk.
     ///
     /// # Errors
     /// If the file cannot be recorded or renamed.

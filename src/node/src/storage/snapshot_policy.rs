@@ -1,15 +1,17 @@
 //! The snapshot policy: when a group needs a snapshot. Pure.
 //!
-//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has bytes, as Redis does before
-//! it rewrites its append-only file. One snapshot byte is then written for each log byte. The log takes at most half of the disk
-//! space that the next snapshot leaves, and `snapshot-log` is the minimum.
+//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has bytes,
+//! as Redis does before it rewrites its append-only file. One snapshot byte is then written for each log
+//! byte. The log takes at most half of the disk space that the next snapshot leaves, and `snapshot-log` is
+//! the minimum.
 //!
 //! Log size alone does not limit startup time: a tiny change takes nearly as long to apply as one of a
 //! hundred bytes, and several times longer than loading a snapshot entry. So a snapshot is also due after
 //! [`SNAPSHOT_CHANGES`] changes, or after one for each entry if the group has more.
 //!
 //! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
-//! outdated at once. Logs may then grow to four times `snapshot-log`, or by as much more as the map has grown.
+//! outdated at once. Logs may then grow to four times `snapshot-log`, or by as much more as the map has
+//! grown.
 
 use std::time::Duration;
 
@@ -65,7 +67,8 @@ impl Policy {
         Self { log: snapshot_log, changes: SNAPSHOT_CHANGES, interval }
     }
 
-    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced, if the disk has free space.
+    /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced, if the disk has
+    /// free space.
     pub fn threshold(&self, snapshot_bytes: u64) -> u64 {
         snapshot_bytes.max(self.log)
     }
@@ -80,7 +83,8 @@ impl Policy {
         self.log / 4
     }
 
-    /// Returns whether the disk is too full to retain `new_bytes` of log for a follower that needs a snapshot.
+    /// Returns whether the disk is too full to retain `new_bytes` of log for a follower that needs a
+    /// snapshot.
     pub(crate) fn exceeds_retention(&self, new_bytes: u64, headroom_bytes: u64) -> bool {
         headroom_bytes == 0 && new_bytes > self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR)
     }
@@ -96,7 +100,8 @@ impl Policy {
         if stats.in_flight || stats.new_bytes == 0 {
             return None;
         }
-        // Writes are waiting, and the earlier attempts may have failed only because the data did not fit then.
+        // Writes are waiting, and the earlier attempts may have failed only because the data did not fit
+        // then.
         if stats.frees_disk && (stats.failures == 0 || stats.waited >= SNAPSHOT_CHECK_INTERVAL) {
             return Some(stats.new_bytes as f64);
         }

@@ -3,22 +3,25 @@
 //!
 //! # Disk usage
 //!
-//! Let L be `snapshot-log`, and S be `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) the
-//! larger of C(g) and L.
+//! Let L be `snapshot-log`, and S be `log-segment`. For each group g, let C(g) be the stored size of its
+//! snapshot, and T(g) the larger of C(g) and L.
 //!
-//! - The log always leaves the space for the next snapshot. At that limit, every group with new entries takes one.
+//! - The log always leaves the space for the next snapshot. At that limit, every group with new entries takes
+//!   one.
 //! - A group's log is at most L / 4 + T(g) + W(g), where W(g) is what is written while its snapshot is queued
 //!   and being taken. During a bulk load it is at most 4 L + W(g), or T(g) + W(g) plus the map's growth.
-//! - While a follower catches up from the snapshot, the log grows until only the space for the next snapshot is left.
-//! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, the group's entries) changes.
+//! - While a follower catches up from the snapshot, the log grows until only the space for the next snapshot
+//!   is left.
+//! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, the group's
+//!   entries) changes.
 //! - The log files take at most max(8 S, 2 x the sum over all groups), plus the current segment, the next one
 //!   and the one being removed. (With more than 8 segments that are half empty, the WAL compacts the old
-//!   ones.) An idle node compacts only until a quarter of its log is live. Purged segments are kept for reuse, up to the sum of all
-//!   C(g), which never raises the peak.
+//!   ones.) An idle node compacts only until a quarter of its log is live. Purged segments are kept for
+//!   reuse, up to the sum of all C(g), which never raises the peak.
 //! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
 //!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
-//!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
-//!   A reserve file takes 4 MiB.
+//!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of
+//!   any group. A reserve file takes 4 MiB.
 //!
 //! The metrics `quorate_log_disk_bytes`, `quorate_snapshot_disk_bytes`, `quorate_group_log_bytes` and
 //! `quorate_group_snapshot_bytes` report these sizes, and the soak test checks them against these limits.
@@ -53,7 +56,8 @@ struct LastSnapshot {
     took: Duration,
     /// The smallest size of the group's map since the last snapshot, in bytes.
     map_bytes_min: u64,
-    /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node started.
+    /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node
+    /// started.
     saved_ms: u64,
 }
 
@@ -155,7 +159,8 @@ impl Storage {
         }
     }
 
-    /// Gives up the entries that are kept for lagging followers, if the log stays at its limit although it was purged.
+    /// Gives up the entries that are kept for lagging followers, if the log stays at its limit although it
+    /// was purged.
     async fn purge_retained_log(&self, groups: &[Arc<Group>]) {
         let log = &self.replicas.deps().log;
         if !log.is_at_space_limit() {
@@ -169,8 +174,8 @@ impl Storage {
         }
     }
 
-    /// Adapts the rates of snapshot transfers and of writers, and gives up the log of a follower when the disk is full. Never
-    /// returns. It is separate from [`Self::take_snapshots`], which may wait for minutes.
+    /// Adapts the rates of snapshot transfers and of writers, and gives up the log of a follower when the
+    /// disk is full. Never returns. It is separate from [`Self::take_snapshots`], which may wait for minutes.
     pub async fn pace_transfers(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let mut measured_at = Instant::now();
@@ -244,8 +249,8 @@ impl Storage {
         }
     }
 
-    /// Returns whether writes need the space that a group's snapshot would free, and whether that snapshot fits. It frees
-    /// the log, and the previous snapshot with the keys that have been deleted since.
+    /// Returns whether writes need the space that a group's snapshot would free, and whether that snapshot
+    /// fits. It frees the log, and the previous snapshot with the keys that have been deleted since.
     fn frees_disk(&self, group: GroupId, map_bytes: u64) -> bool {
         let disk = self.disk.state();
         let stored_bytes = self.snapshots.bytes.lock().get(&group).copied().unwrap_or(0);

@@ -1,8 +1,8 @@
 //! The transactions that this node is coordinating.
 //!
 //! A resolver leaves a transaction alone while any node reports it as active. Its query would abort a slow
-//! transaction, and keep the coordinator from aborting one whose participant is unavailable. A wrong or missing report
-//! is safe.
+//! transaction, and keep the coordinator from aborting one whose participant is unavailable. A wrong or
+//! missing report is safe.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -40,7 +40,8 @@ impl Coordinator {
         txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys()))
     }
 
-    /// Returns the stored reply of an idempotent request or its refusal, or `None` if the request may be executed.
+    /// Returns the stored reply of an idempotent request or its refusal, or `None` if the request may be
+    /// executed.
     async fn stored_reply(&self, once: &Idempotent, deadline: Instant) -> Result<Option<WriteOk>> {
         let branch = Branch { compared: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
         let query =
@@ -57,8 +58,8 @@ impl Coordinator {
         })
     }
 
-    /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are unchanged.
-    /// `fetched` keeps the collections that came from other nodes.
+    /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are
+    /// unchanged. `fetched` keeps the collections that came from other nodes.
     async fn load_scratch(
         &self,
         command: &Command,
@@ -170,7 +171,8 @@ impl OptimisticWork for DependentWrite<'_> {
     }
 }
 
-/// Evaluates a branch's conditions. Returns its reply without those of its commands, and the commands to execute.
+/// Evaluates a branch's conditions. Returns its reply without those of its commands, and the commands to
+/// execute.
 fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (Reply, Vec<Command>) {
     let compare = Branch { compared: branch.compared.clone(), then: Vec::new(), otherwise: Vec::new() };
     let succeeded = matches!(scratch.run(&Command::Branch(compare)), Reply::Branched { succeeded: true, .. });

@@ -1,7 +1,8 @@
 //! Delegated commits, which make forwarded scripts exactly-once (`docs/design/exactly-once.md`).
 //!
-//! The client's node begins a proposal and sends its tag with the script. The node that runs the script commits the
-//! replies and the writes atomically. If no response arrives, the client's node recovers the replies or fences the commit.
+//! The client's node begins a proposal and sends its tag with the script. The node that runs the script
+//! commits the replies and the writes atomically. If no response arrives, the client's node recovers the
+//! replies or fences the commit.
 
 use bytes::Bytes;
 use quorate_base::GroupId;
@@ -35,7 +36,8 @@ impl DelegatedProposal<'_> {
         self.pending.tag()
     }
 
-    /// Returns the result that the other node committed, or `None` if it has not committed and now never will.
+    /// Returns the result that the other node committed, or `None` if it has not committed and now never
+    /// will.
     ///
     /// # Errors
     /// With an unknown outcome, if the group does not respond before the deadline.

@@ -1,7 +1,8 @@
 //! Keeps the fields of latched hashes from expiring while a script runs (`docs/design/transactions.md`).
 //!
-//! A latch holds back only requests, but every replica expires fields when it applies the log. The hashes therefore get the
-//! read lock of a prepared transaction, which is replicated. Readers that would see a field expire wait meanwhile.
+//! A latch holds back only requests, but every replica expires fields when it applies the log. The hashes
+//! therefore get the read lock of a prepared transaction, which is replicated. Readers that would see a field
+//! expire wait meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use super::resolver::Resolver;
 use crate::writes::DecidedTxn;
 use crate::{Consistency, Latches, ReadOk};
 
-/// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when it is dropped.
+/// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when
+/// it is dropped.
 pub struct ExpiryLock {
     resolver: Arc<Resolver>,
     id: TxnId,
@@ -45,8 +47,8 @@ impl Drop for ExpiryLock {
 }
 
 impl Coordinator {
-    /// Locks latched keys, and returns their entries without the elements of large collections. A later read would wait for
-    /// the lock. The keys of a group that refuses the lock are left out.
+    /// Locks latched keys, and returns their entries without the elements of large collections. A later read
+    /// would wait for the lock. The keys of a group that refuses the lock are left out.
     ///
     /// # Errors
     /// If a key cannot be routed.

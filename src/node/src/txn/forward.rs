@@ -1,8 +1,9 @@
 //! Sends an unconditional cross-group write to the node that runs the rounds, exactly once
 //! (`docs/design/transactions.md`).
 //!
-//! The request has a proposal id in each of its groups, under which that group stores its replies at the commit. If no
-//! response arrives, the client's node recovers the replies from all groups, or one group fences the request.
+//! The request has a proposal id in each of its groups, under which that group stores its replies at the
+//! commit. If no response arrives, the client's node recovers the replies from all groups, or one group
+//! fences the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,8 +32,8 @@ use crate::routing::{record_forwarded, unknown, wait_deadline};
 use crate::rpc;
 
 impl Coordinator {
-    /// Returns the node whose rounds all requests should join: the leader of the meta group, because it reaches a
-    /// majority. Without one, it is the first node that has not failed.
+    /// Returns the node whose rounds all requests should join: the leader of the meta group, because it
+    /// reaches a majority. Without one, it is the first node that has not failed.
     pub fn round_node(&self) -> NodeId {
         let router = &self.router;
         let is_usable = |node: &NodeId| *node == router.id || !router.has_failed(*node);
@@ -41,8 +42,8 @@ impl Coordinator {
         leader.filter(is_usable).or_else(first).unwrap_or(router.id)
     }
 
-    /// Commits a request in a round. After several `failures` it stays here, because the other node may not reach
-    /// its groups.
+    /// Commits a request in a round. After several `failures` it stays here, because the other node may not
+    /// reach its groups.
     pub(super) async fn submit(
         &self,
         shares: &Arc<Shares>,
@@ -90,8 +91,9 @@ impl Coordinator {
         recover(shares, &proposals, deadline).await
     }
 
-    /// Returns if a node is late and no longer runs the rounds. It may be cut off from all nodes but this one.
-    /// Leaving a node that is only busy would fence the request, and so abort the round of all the others.
+    /// Returns if a node is late and no longer runs the rounds. It may be cut off from all nodes but this
+    /// one. Leaving a node that is only busy would fence the request, and so abort the round of all the
+    /// others.
     async fn await_replacement(&self, node: NodeId) {
         loop {
             sleep(self.round_overdue()).await;

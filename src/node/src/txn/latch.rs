@@ -1,6 +1,7 @@
 //! Acquires latches at the leaders of groups, for read-modify-write transactions that have had a conflict.
 //!
-//! Groups are latched in ascending order, the order in which transactions lock them, which rules out deadlock.
+//! Groups are latched in ascending order, the order in which transactions lock them, which rules out
+//! deadlock.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +23,14 @@ use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadl
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 
-/// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.
+/// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases
+/// the latch.
 pub(crate) type LatchRequest = (GroupId, LatchId, u64, Vec<Key>);
 
 /// Latched keys. Other writes to them wait until this is dropped, or at most until the request's deadline.
 ///
-/// A leader change or a slot migration silently ends the protection, so a commit must still validate its reads.
+/// A leader change or a slot migration silently ends the protection, so a commit must still validate its
+/// reads.
 #[derive(Debug)]
 pub struct Latches {
     pub(crate) id: LatchId,

@@ -1,9 +1,9 @@
 //! The commit driver, which makes writes to keys in several groups atomic (`docs/design/transactions.md`).
 //!
-//! Each group prepares its share, which locks its keys. The transaction has committed once all have prepared. The first
-//! attempt prepares them in parallel, and waits only briefly for a lock, because that may deadlock. After a conflict, the
-//! coordinator aborts and retries in ascending group order. Groups may then wait for locks without deadlock, because a
-//! waiting transaction has locks only in lower-numbered groups.
+//! Each group prepares its share, which locks its keys. The transaction has committed once all have prepared.
+//! The first attempt prepares them in parallel, and waits only briefly for a lock, because that may deadlock.
+//! After a conflict, the coordinator aborts and retries in ascending group order. Groups may then wait for
+//! locks without deadlock, because a waiting transaction has locks only in lower-numbered groups.
 //!
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
 //! resolve the transaction themselves.
@@ -57,7 +57,8 @@ use crate::writes::Writer;
 pub(crate) enum Work<'a> {
     /// A transaction of which each command has its keys in one group.
     Txn(&'a Txn),
-    /// Such a transaction without conditions, which shares a round with others. It is rejected if it is too large.
+    /// Such a transaction without conditions, which shares a round with others. It is rejected if it is too
+    /// large.
     Shared(&'a Txn),
     /// The move of an element to another group.
     Move(&'a MoveElement),
@@ -82,7 +83,8 @@ pub struct Coordinator {
     queue: RoundQueue,
     /// The bytes that this node may have in any queue for rounds, times the number of nodes.
     queue_budget: Semaphore,
-    /// The size of the requests that wait for a round or are in one. Each node of the cluster has an equal part.
+    /// The size of the requests that wait for a round or are in one. Each node of the cluster has an equal
+    /// part.
     queue_bytes_max: usize,
     /// The prepares that this node has sent.
     pub prepares: PrepareCounts,
@@ -110,8 +112,9 @@ impl Coordinator {
         }
     }
 
-    /// Commits work in one entry or with a prepare in each group, and retries it after conflicts, leader changes and
-    /// slot migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the caller can retry.
+    /// Commits work in one entry or with a prepare in each group, and retries it after conflicts, leader
+    /// changes and slot migrations. It returns [`Rejection::Locked`] or [`Rejection::NotOwner`] if only the
+    /// caller can retry.
     pub(crate) async fn commit(
         &self,
         work: Work<'_>,
@@ -137,7 +140,8 @@ impl Coordinator {
                 Work::Txn(_) if delegation.is_some() => true,
                 // A staged value does not migrate with its slot, and only the caller can stage it again.
                 Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
-                // The groups may be out of order, so waiting for the lock could deadlock. Latches are in order.
+                // The groups may be out of order, so waiting for the lock could deadlock. Latches are in
+                // order.
                 Work::Move(_) => true,
                 Work::Shared(_) => false,
             };
@@ -296,7 +300,8 @@ impl Coordinator {
         Ok(response.reading.time_ms)
     }
 
-    /// Waits until a group has a leader again, without any locks. Returns `error` if there is no time for that.
+    /// Waits until a group has a leader again, without any locks. Returns `error` if there is no time for
+    /// that.
     async fn await_leader(&self, group: GroupId, error: Error, deadline: Instant) -> Result<()> {
         if Instant::now() + ROUTE_PAUSE >= deadline {
             return Err(error);

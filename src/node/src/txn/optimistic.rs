@@ -1,8 +1,9 @@
-//! The optimistic engine (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). Scripts, `MULTI` blocks
-//! that need intermediate results, and commands whose keys span groups are its users.
+//! The optimistic engine (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). Scripts,
+//! `MULTI` blocks that need intermediate results, and commands whose keys span groups are its users.
 //!
-//! An attempt reads its keys into a dry run, executes there, and commits the changes on the condition that the keys are
-//! unchanged. After a conflict, the next attempt first latches the keys, so that other writers cannot starve it.
+//! An attempt reads its keys into a dry run, executes there, and commits the changes on the condition that
+//! the keys are unchanged. After a conflict, the next attempt first latches the keys, so that other writers
+//! cannot starve it.
 
 use quorate_base::key::Key;
 use quorate_common::error::{Error, Result};
@@ -100,8 +101,8 @@ impl<'a> OptimisticTxn<'a> {
         scratch.commands_within(|one, other| self.coordinator.router.is_one_group([one, other].into_iter()))
     }
 
-    /// Stages the large values that `commands` set, and makes the commands name them. Of a value that an earlier attempt has
-    /// staged, only the changes are sent. Returns the number of chunks.
+    /// Stages the large values that `commands` set, and makes the commands name them. Of a value that an
+    /// earlier attempt has staged, only the changes are sent. Returns the number of chunks.
     pub async fn stage(&mut self, commands: &mut [Command]) -> Result<u64> {
         self.coordinator.writer.stage_writes(&mut self.staged, commands, &mut self.deadline).await
     }

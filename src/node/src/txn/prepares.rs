@@ -1,4 +1,5 @@
-//! One attempt to commit a transaction in several groups: its prepares, and its abort if a group is unavailable.
+//! One attempt to commit a transaction in several groups: its prepares, and its abort if a group is
+//! unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +32,8 @@ use crate::writes::DecidedTxn;
 /// How the prepares of an attempt treat keys that others hold.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Locking {
-    /// The number of earlier attempts that have given way. Unless it is 0, the groups are prepared in ascending order.
+    /// The number of earlier attempts that have given way. Unless it is 0, the groups are prepared in
+    /// ascending order.
     pub(super) conflicts: u32,
     /// The latches that the transaction holds. With latches, no prepare waits.
     pub(super) latch: Option<LatchId>,
@@ -55,7 +57,8 @@ impl PrepareCounts {
     }
 }
 
-/// An attempt in progress. If it is dropped without an outcome, it is aborted in the background where possible.
+/// An attempt in progress. If it is dropped without an outcome, it is aborted in the background where
+/// possible.
 pub(super) struct Prepares<'a> {
     coordinator: &'a Coordinator,
     id: TxnId,
@@ -246,7 +249,8 @@ impl<'a> Prepares<'a> {
             // This wait may be a deadlock, and pauses of a peer inflate the estimate of the round trip.
             remaining.min(self.coordinator.router.with_round_trips(wait)).min(TXN_UNORDERED_WAIT_MAX)
         } else {
-            // Ordered prepares cannot deadlock with each other, but with a script that holds latches and reads another key.
+            // Ordered prepares cannot deadlock with each other, but with a script that holds latches and
+            // reads another key.
             round_patience.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
         }
     }

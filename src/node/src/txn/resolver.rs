@@ -81,7 +81,8 @@ impl Resolver {
                 }
                 Ok(()) = health.changed() => overdue_checks.reset_immediately(),
                 _ = overdue_checks.tick() => {
-                    // A recovery settles the transactions itself, because a participant may have lost its records.
+                    // A recovery settles the transactions itself, because a participant may have lost its
+                    // records.
                     if self.router.storage.pending_recovery().is_some() {
                         continue;
                     }
@@ -90,7 +91,8 @@ impl Resolver {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
                     }
                     self.forget_finished();
-                    // A coordinator that is alive needs two proposals after the first prepare: another one, and the `Finish`.
+                    // A coordinator that is alive needs two proposals after the first prepare: another one,
+                    // and the `Finish`.
                     let age = self.router.with_round_trips(self.router.with_round_trips(age));
                     for group in self.router.storage.data_groups().filter(|group| group.leads()) {
                         self.resolve_overdue(&group, age);
@@ -124,7 +126,8 @@ impl Resolver {
         };
         let failed: BTreeSet<GroupId> =
             join_all(groups.into_iter().map(deliver)).await.into_iter().flatten().collect();
-        // A commit record must outlive every write intent: a participant that found none would abort the transaction.
+        // A commit record must outlive every write intent: a participant that found none would abort the
+        // transaction.
         let mut finished = self.finished.lock();
         for DecidedTxn { id, commits, groups } in decided {
             if commits && !groups.iter().any(|group| failed.contains(group)) {
@@ -135,7 +138,8 @@ impl Resolver {
         }
     }
 
-    /// Deletes the commit records that are no longer needed. If that fails, their group retries once they are overdue.
+    /// Deletes the commit records that are no longer needed. If that fails, their group retries once they are
+    /// overdue.
     fn forget_finished(self: &Arc<Self>) {
         for (group, ids) in std::mem::take(&mut *self.finished.lock()) {
             let resolver = self.clone();
@@ -145,7 +149,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the reply to the last command. The commands join no other writes, which may be waiting for their keys.
+    /// Returns the reply to the last command. The commands join no other writes, which may be waiting for
+    /// their keys.
     async fn send(&self, group: GroupId, commands: &[Command]) -> Option<Reply> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         self.writer.write_entry(group, Batch::new(commands), deadline).await.ok()?.replies.pop()
@@ -158,8 +163,8 @@ impl Resolver {
         Some(response.replies == [Reply::Decided(false)])
     }
 
-    /// Tries to abort a transaction whose request has timed out or was cancelled. A resolver would keep its keys
-    /// locked for as long as any participant is unavailable.
+    /// Tries to abort a transaction whose request has timed out or was cancelled. A resolver would keep its
+    /// keys locked for as long as any participant is unavailable.
     pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, groups: Vec<GroupId>) {
         let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
         let mut aborts = FuturesUnordered::new();
@@ -216,8 +221,9 @@ impl Resolver {
         self.resolving.lock().remove(&(group, id));
     }
 
-    /// Returns whether a transaction committed, or `None` if that depends on a participant that does not respond. A
-    /// participant that has not prepared aborts it. A commit whose records have been deleted also appears as aborted.
+    /// Returns whether a transaction committed, or `None` if that depends on a participant that does not
+    /// respond. A participant that has not prepared aborts it. A commit whose records have been deleted also
+    /// appears as aborted.
     pub async fn fetch_decision(&self, id: TxnId, participants: &[GroupId]) -> Option<bool> {
         mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
         // A group is removed only when it has neither prepared transactions nor commit records.
@@ -245,16 +251,16 @@ impl Resolver {
     }
 }
 
-/// Returns the decision that the leader of `group` delivers. Each participant queries an abort separately, so that
-/// none waits for one that is down.
+/// Returns the decision that the leader of `group` delivers. Each participant queries an abort separately, so
+/// that none waits for one that is down.
 fn decision(group: GroupId, id: TxnId, commits: bool, mut groups: Vec<GroupId>) -> DecidedTxn {
     groups.retain(|other| commits && *other != group);
     groups.push(group);
     DecidedTxn { id, commits, groups }
 }
 
-/// Returns the age at which a transaction is overdue. Participants do not know the coordinating node, so a failure makes
-/// all transactions overdue that were prepared up to about that time.
+/// Returns the age at which a transaction is overdue. Participants do not know the coordinating node, so a
+/// failure makes all transactions overdue that were prepared up to about that time.
 fn overdue_age(since_failure: Option<Duration>) -> Duration {
     let Some(elapsed) = since_failure else { return TXN_OVERDUE };
     elapsed.saturating_sub(TXN_OVERDUE_AFTER_FAILURE).clamp(TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE)

@@ -1,8 +1,9 @@
-//! The queue of unconditional cross-group writes, and the rounds that commit them (`docs/design/transactions.md`).
+//! The queue of unconditional cross-group writes, and the rounds that commit them
+//! (`docs/design/transactions.md`).
 //!
-//! A round commits the waiting requests as one transaction, so that they share their log entries and cannot conflict
-//! with each other. The next round follows its `Finish`. Locks provide the safety, so it costs only speed if two
-//! rounds overlap or two nodes run them.
+//! A round commits the waiting requests as one transaction, so that they share their log entries and cannot
+//! conflict with each other. The next round follows its `Finish`. Locks provide the safety, so it costs only
+//! speed if two rounds overlap or two nodes run them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,7 +81,8 @@ impl Request {
 }
 
 impl RoundQueue {
-    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, it waits outside them.
+    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, it waits
+    /// outside them.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
         let mut patience = ROUND_PATIENCE;
@@ -180,7 +182,8 @@ impl Coordinator {
             yield_now().await;
             let round = self.queue.take_round();
             if !round.is_empty() {
-                // If all its groups are unavailable, a round cannot even abort. It must not stop the other groups.
+                // If all its groups are unavailable, a round cannot even abort. It must not stop the other
+                // groups.
                 let _ = timeout(self.round_overdue(), task::spawn(self.clone().run_round(round))).await;
             } else {
                 self.queue.joined.notified().await;
@@ -188,7 +191,8 @@ impl Coordinator {
         }
     }
 
-    /// Keeps the times of remote groups recent while this node runs the rounds, so that no write has to read one.
+    /// Keeps the times of remote groups recent while this node runs the rounds, so that no write has to read
+    /// one.
     async fn refresh_times(&self) {
         loop {
             sleep(ROUND_TIMES_CHECK_INTERVAL).await;

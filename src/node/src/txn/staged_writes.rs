@@ -15,7 +15,8 @@ use crate::writes::Writer;
 use crate::writes::large_command::unstaged_bytes_max;
 use crate::writes::staging::Staged;
 
-/// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not written.
+/// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not
+/// written.
 #[derive(Debug, Default)]
 pub(super) struct StagedWrites(Vec<StagedWrite>);
 
@@ -40,8 +41,9 @@ pub(crate) fn has_staged_value(txn: &Txn) -> bool {
 }
 
 impl Writer {
-    /// Stages each large collection or expiring string that one of the commands sets, and makes the command name the staged
-    /// value. Progress extends `deadline`. `writes` must outlive the commit. Returns the number of chunks that were sent.
+    /// Stages each large collection or expiring string that one of the commands sets, and makes the command
+    /// name the staged value. Progress extends `deadline`. `writes` must outlive the commit. Returns the
+    /// number of chunks that were sent.
     pub(super) async fn stage_writes(
         &self,
         writes: &mut StagedWrites,
@@ -57,7 +59,8 @@ impl Writer {
                 Content::Collection(collection) => {
                     Value::from(collection.clone()).stored_bytes() > chunk_bytes()
                 }
-                // Other strings are staged with the whole transaction, whose TTLs cannot be corrected afterwards.
+                // Other strings are staged with the whole transaction, whose TTLs cannot be corrected
+                // afterwards.
                 _ => matches!(set.expiry, Expiry::AfterMs(_)) && set.value.len() > unstaged_bytes_max(),
             };
             if !is_staged {

@@ -1,9 +1,9 @@
 //! Publishes keyspace events to Redis Pub/Sub subscribers. Each namespace's settings select the event
 //! classes.
 //!
-//! Each group's leader publishes the events for its keys. Followers keep the latest ones, and publish them after an election,
-//! because the old leader may not have. By the positions of the events, each node drops repeated ones and notices missing
-//! ones.
+//! Each group's leader publishes the events for its keys. Followers keep the latest ones, and publish them
+//! after an election, because the old leader may not have. By the positions of the events, each node drops
+//! repeated ones and notices missing ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use crate::requests::Requests;
 use crate::resp_bridge::RespBridge;
 use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, RedisCommands};
 
-/// The number of the last notification of a log entry, so that a follower knows it without building the others.
+/// The number of the last notification of a log entry, so that a follower knows it without building the
+/// others.
 const LAST: u32 = u32::MAX;
 
 /// The events of one group that this node has not published.

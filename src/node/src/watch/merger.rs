@@ -137,7 +137,8 @@ impl ChangeMerger {
         }
     }
 
-    /// Records that a group's changes were read up to a revision. Returns whether that is further than before.
+    /// Records that a group's changes were read up to a revision. Returns whether that is further than
+    /// before.
     fn reach(&mut self, group: GroupId, revision: Revision) -> bool {
         let is_further = self.reached.get(&group) < Some(&revision);
         if is_further {

@@ -53,8 +53,8 @@ pub struct WatchSpec {
 pub struct DeliveredChange {
     batch: Arc<ChangeBatch>,
     index: usize,
-    /// The written entry. `None` if values were not requested, if the value is large, or if the key has changed
-    /// again, which a later event reports.
+    /// The written entry. `None` if values were not requested, if the value is large, or if the key has
+    /// changed again, which a later event reports.
     pub entry: Option<Box<Entry>>,
     /// Whether the entry was left out because its value is large. The watcher must read it.
     pub is_large: bool,
@@ -156,8 +156,9 @@ impl Watches {
         Self { requests, dispatcher: Arc::default() }
     }
 
-    /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
-    /// acknowledged before the call. Returns `None` if the leader is unavailable or has compacted some of the changes.
+    /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that
+    /// was acknowledged before the call. Returns `None` if the leader is unavailable or has compacted some of
+    /// the changes.
     pub async fn changes_after(
         &self,
         group: GroupId,
@@ -389,7 +390,8 @@ impl Watcher {
                         self.next_cursor = Some(merger.cursor.clone());
                     }
                     Ok(None) => {
-                        // This node may lag behind the cursor in other groups, whose changes must not be repeated.
+                        // This node may lag behind the cursor in other groups, whose changes must not be
+                        // repeated.
                         let cursor = self.cursor.get_or_insert_default();
                         cursor.retain(|group| start.groups().any(|known| known == group));
                         cursor.advance_all(start);

@@ -94,11 +94,13 @@ impl Admission {
         let checked = checked.and_then(|()| self.check_copies_fit_disk(replica, batch));
         let checked = checked.and_then(|()| self.check_voter_disks(replica, adds_data));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
-        // Transactions must release their locks, and senders learn their outcomes, even when memory or disk is full.
+        // Transactions must release their locks, and senders learn their outcomes, even when memory or disk
+        // is full.
         checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
     }
 
-    /// Rejects short commands that would copy more than fits on the volume. They share memory, but not a snapshot's space.
+    /// Rejects short commands that would copy more than fits on the volume. They share memory, but not a
+    /// snapshot's space.
     fn check_copies_fit_disk(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         let disk = &self.router.storage.disk;
         if disk.admits(DISK_COPIES_COUNTED_BELOW_BYTES) {
@@ -116,7 +118,8 @@ impl Admission {
         Err(Declined::Error(Error::not_applied(ErrorKind::DiskFull, detail).group(replica.id())))
     }
 
-    /// Returns the memory of the group's node that has the least left. Every replica stores what the leader accepts.
+    /// Returns the memory of the group's node that has the least left. Every replica stores what the leader
+    /// accepts.
     fn fullest_node(&self, group: GroupId) -> NodeMemory {
         let storage = &self.router.storage;
         let own =
@@ -144,9 +147,11 @@ impl Admission {
         fullest
     }
 
-    /// Rejects commands that need more memory if a node of the group is at its memory limit and nothing can be evicted.
+    /// Rejects commands that need more memory if a node of the group is at its memory limit and nothing can
+    /// be evicted.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
-        // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
+        // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or
+        // `COPY`.
         if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
             self.router.storage.measure_memory();
         }
@@ -192,11 +197,12 @@ impl Admission {
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 
-    /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction would
-    /// remove the other keys of the group, and then the string. Also rejects any string that a node of the group lacks
-    /// the buffers for.
+    /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction
+    /// would remove the other keys of the group, and then the string. Also rejects any string that a node of
+    /// the group lacks the buffers for.
     ///
-    /// The sender checks this, because the first chunk does not tell the leader whether the value is evictable.
+    /// The sender checks this, because the first chunk does not tell the leader whether the value is
+    /// evictable.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
         let Some(metadata) = self.router.metadata() else { return Ok(()) };
         let Some(share) = group_quota(&metadata, &self.memory_limits(), group) else { return Ok(()) };
@@ -309,7 +315,8 @@ pub(crate) fn check_namespace_quotas(replica: &Group, batch: &Batch) -> Result<(
     Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
 }
 
-/// Returns the size of the values longer than `above_bytes` that the batch copies to other keys, if it has any.
+/// Returns the size of the values longer than `above_bytes` that the batch copies to other keys, if it has
+/// any.
 fn copied_bytes(replica: &Group, batch: &Batch, above_bytes: u64) -> Option<u64> {
     if !CopyKey::may_be_in(&batch.commands) {
         return None;

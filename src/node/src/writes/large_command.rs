@@ -1,7 +1,7 @@
 //! Writes a command that is much larger than a chunk as several log entries (`docs/design/large-values.md`).
 //!
-//! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so it is
-//! atomic and exactly-once like any other write.
+//! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so
+//! it is atomic and exactly-once like any other write.
 
 use quorate_base::GroupId;
 use quorate_base::chunk_size::chunk_bytes;
@@ -27,7 +27,8 @@ pub(crate) fn unstaged_bytes_max() -> usize {
     UNSTAGED_CHUNKS_MAX * chunk_bytes()
 }
 
-/// Returns the batch that `batch` executes if it names a staged command, so that the leader can wait for its keys.
+/// Returns the batch that `batch` executes if it names a staged command, so that the leader can wait for its
+/// keys.
 pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
     let apply = ApplyStaged::first_of(&batch.commands)?;
     let mut staged = batch.clone();

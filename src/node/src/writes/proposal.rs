@@ -1,7 +1,8 @@
 //! Exactly-once writes across leader changes (`docs/design/exactly-once.md`).
 //!
-//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node asks the same group, which
-//! either returns the stored replies or promises never to apply that attempt. Only then is the batch sent again.
+//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node asks the same
+//! group, which either returns the stored replies or promises never to apply that attempt. Only then is the
+//! batch sent again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -52,7 +53,8 @@ struct Window {
     finished: Vec<u64>,
 }
 
-/// A proposal whose replies the group must keep. Dropping it acknowledges them, with the next proposal to the group.
+/// A proposal whose replies the group must keep. Dropping it acknowledges them, with the next proposal to the
+/// group.
 #[derive(Debug)]
 pub(crate) struct PendingProposal<'a> {
     proposals: &'a Proposals,
@@ -105,10 +107,11 @@ impl Drop for PendingProposal<'_> {
 }
 
 impl Writer {
-    /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only if no
-    /// leader responds before the deadline, or if the batch is `async`.
+    /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The
+    /// outcome is unknown only if no leader responds before the deadline, or if the batch is `async`.
     ///
-    /// The values in the replies may be compressed. Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
+    /// The values in the replies may be compressed. Rejects oversized batches: they fit into no frame, so the
+    /// leader would appear unreachable.
     pub(crate) async fn write_entry(
         &self,
         group: GroupId,
@@ -119,7 +122,8 @@ impl Writer {
             return Err(too_large(group, batch.commands.len()));
         }
         loop {
-            // An `async` write is acknowledged before it is applied, so its group must not be able to refuse it.
+            // An `async` write is acknowledged before it is applied, so its group must not be able to refuse
+            // it.
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
@@ -154,11 +158,12 @@ impl Writer {
         }
     }
 
-    /// Returns the replies to a pending proposal, or `None` if it was not applied and never will be. Their values may
-    /// be compressed.
+    /// Returns the replies to a pending proposal, or `None` if it was not applied and never will be. Their
+    /// values may be compressed.
     ///
     /// # Errors
-    /// With an unknown outcome, if the group does not respond before the deadline or has forgotten the proposal.
+    /// With an unknown outcome, if the group does not respond before the deadline or has forgotten the
+    /// proposal.
     pub(crate) async fn recover(
         &self,
         group: GroupId,
@@ -178,7 +183,8 @@ impl Writer {
                 other => other,
             }
         };
-        // Unlike a new request, this one also waits for a group that is down: its client could not safely retry.
+        // Unlike a new request, this one also waits for a group that is down: its client could not safely
+        // retry.
         let response = loop {
             match self.router.until_done(group, deadline, attempt).await {
                 Err(error)
@@ -195,9 +201,9 @@ impl Writer {
         }
     }
 
-    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the attempt ends
-    /// with an unknown outcome as soon as another leader is known. Without a local replica, this node only learns of
-    /// one by trying the other replicas, so the attempt also ends when the node fails.
+    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the
+    /// attempt ends with an unknown outcome as soon as another leader is known. Without a local replica, this
+    /// node only learns of one by trying the other replicas, so the attempt also ends when the node fails.
     pub async fn try_write(
         &self,
         node: NodeId,

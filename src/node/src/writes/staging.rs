@@ -1,4 +1,5 @@
-//! Sends a large value to a group in chunks, so that one small command can write it (`docs/design/large-values.md`).
+//! Sends a large value to a group in chunks, so that one small command can write it
+//! (`docs/design/large-values.md`).
 //!
 //! Staging changes no key, so every error is `not_applied`.
 
@@ -125,8 +126,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how many of the chunks the group has accepted, which is at least one. It ignores those that overtake an
-    /// earlier one, as they may after a leader change.
+    /// Returns how many of the chunks the group has accepted, which is at least one. It ignores those that
+    /// overtake an earlier one, as they may after a leader change.
     async fn stage_window(&self, staged: &Staged, window: &[Bytes], deadline: Instant) -> Result<usize> {
         let group = staged.group;
         let mut writes = Vec::new();

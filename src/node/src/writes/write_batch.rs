@@ -1,9 +1,9 @@
-//! Joins the concurrent writes to a group into one batch (`docs/internals/life-of-a-command.md`). The batch has one
-//! proposal id, deadline and retry loop, one admission check and one message to the leader.
+//! Joins the concurrent writes to a group into one batch (`docs/internals/life-of-a-command.md`). The batch
+//! has one proposal id, deadline and retry loop, one admission check and one message to the leader.
 //!
-//! The leader proposes all commands of a batch or none, so the batch's outcome applies to every request in it. The
-//! exception is a refusal, which may concern only one of them. Nothing was proposed in that case, so each request is sent
-//! again on its own.
+//! The leader proposes all commands of a batch or none, so the batch's outcome applies to every request in
+//! it. The exception is a refusal, which may concern only one of them. Nothing was proposed in that case, so
+//! each request is sent again on its own.
 
 use std::mem::replace;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +50,8 @@ enum Class {
     Ordinary,
     /// Writes that may be acknowledged before they are applied. They have no proposal id.
     Async,
-    /// Steps conflict more often than other writes, and a batch that would wait for a key is sent again in parts.
+    /// Steps conflict more often than other writes, and a batch that would wait for a key is sent again in
+    /// parts.
     TxnStep,
 }
 
@@ -66,7 +67,8 @@ struct BatchResult {
 impl Class {
     /// Returns `None` for a request that is sent alone.
     fn of(request: &Batch) -> Option<Self> {
-        // The leader looks for a staged command, and for the declared size of a large value, only in the first command.
+        // The leader looks for a staged command, and for the declared size of a large value, only in the
+        // first command.
         let is_staged = Stage::declared_bytes(&request.commands).is_some()
             || ApplyStaged::first_of(&request.commands).is_some();
         if is_staged || request.is_round || request.latch.is_some() || request.count == 0 {
@@ -133,9 +135,9 @@ impl Writer {
         })
     }
 
-    /// Executes commands exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only
-    /// if no leader responds before the deadline, or if they are `async`. A large command is staged first, and its
-    /// progress extends the deadline.
+    /// Executes commands exactly once, in one log entry, at whichever node leads the group. The outcome is
+    /// unknown only if no leader responds before the deadline, or if they are `async`. A large command is
+    /// staged first, and its progress extends the deadline.
     pub async fn write_group(&self, group: GroupId, request: Batch, deadline: Instant) -> Result<Replies> {
         trace::record(|stats| stats.group = Some(group));
         // Boxing keeps the state of the rare cases out of the future of every write.
@@ -191,8 +193,8 @@ impl Writer {
         });
     }
 
-    /// Lets the requests that are ready arrive. One poll of the sockets wakes many tasks, and a larger entry saves
-    /// more than a yield costs.
+    /// Lets the requests that are ready arrive. One poll of the sockets wakes many tasks, and a larger entry
+    /// saves more than a yield costs.
     async fn gather(&self) {
         for _ in 0..GROUP_COMMIT_YIELDS_MAX {
             let before = self.arrivals.load(Ordering::Relaxed);

@@ -19,7 +19,8 @@ async fn sign_in(addr: SocketAddr, credentials: &str) -> Redis {
     .await
 }
 
-/// Waits until a node has the users that the node at `version_of` has. Polling with logins could lock the test out.
+/// Waits until a node has the users that the node at `version_of` has. Polling with logins could lock the
+/// test out.
 async fn learned(cluster: &Cluster, index: usize, version_of: usize) {
     let version = |index: usize| cluster.servers[index].node.authenticator().version();
     eventually("the node has the change", async || (version(index) >= version(version_of)).then_some(()))

@@ -221,8 +221,8 @@ fn commands() -> impl Iterator<Item = (Permission, &'static str)> {
     COMMANDS.iter().copied().chain(more)
 }
 
-/// The commands that Redis allows with write access alone, because they reveal at most a length, a type or whether something
-/// exists.
+/// The commands that Redis allows with write access alone, because they reveal at most a length, a type or
+/// whether something exists.
 const WITHOUT_READ: &str = "exists geoadd hdel hexists hexpire hexpireat hlen hmset hpersist hpexpire hpexpireat \
     hset hsetex hsetnx hstrlen linsert llen lpush lpushx lrem lset ltrim memory object \
     persist pfadd rpush rpushx sadd scard sismember srem strlen touch type watch xack \

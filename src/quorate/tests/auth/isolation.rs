@@ -1,4 +1,5 @@
-//! A token learns nothing about keys and channels that its rules do not allow, and cannot disturb other clients.
+//! A token learns nothing about keys and channels that its rules do not allow, and cannot disturb other
+//! clients.
 
 use crate::support::{AuthCluster, Redis, eventually, request};
 

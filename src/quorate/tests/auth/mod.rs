@@ -25,7 +25,8 @@ fn secret_of(token: &str) -> &str {
     secret
 }
 
-/// Returns whether the server has closed the connection of a deleted user, or refuses the command while it is about to.
+/// Returns whether the server has closed the connection of a deleted user, or refuses the command while it is
+/// about to.
 async fn is_refused(redis: &mut crate::support::Redis, command: &str) -> bool {
     redis.send(&crate::support::request(command)).await;
     redis.try_read_reply().await.is_none_or(|reply| reply.starts_with("-NOAUTH "))

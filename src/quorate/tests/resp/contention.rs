@@ -12,9 +12,9 @@ use crate::support::{Cluster, Redis, eventually};
 const WRITERS: usize = 8;
 const CALLS: usize = 15;
 
-/// Each writer's command, and the commands that run beside it. `@hot` is the contended key, and `@other` is a key
-/// in another group, if there is one. `@n` cycles through a few numbers, so that values change but stay small.
-/// ` | ` separates the commands of a transaction, of which only the last is measured.
+/// Each writer's command, and the commands that run beside it. `@hot` is the contended key, and `@other` is a
+/// key in another group, if there is one. `@n` cycles through a few numbers, so that values change but stay
+/// small. ` | ` separates the commands of a transaction, of which only the last is measured.
 const CASES: &[(&str, &[&str])] = &[
     (
         "INCR @hot",

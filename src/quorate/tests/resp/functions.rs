@@ -72,8 +72,8 @@ async fn read_only_call_returns_the_reply_of_the_last_acknowledged_library() {
     cluster.stop().await;
 }
 
-/// Executes a command at the leader of group 1. Returns its reply, and the group's read indexes and proposed commands,
-/// each of which is one round trip. Returns `None` if an election interfered.
+/// Executes a command at the leader of group 1. Returns its reply, and the group's read indexes and proposed
+/// commands, each of which is one round trip. Returns `None` if an election interfered.
 async fn round_trips(cluster: &Cluster, command: &str) -> Option<(String, [u64; 2])> {
     let leader = cluster.servers.iter().find(|server| server.node.storage().leads(1))?;
     let replica = leader.node.storage().replicas.get(1)?;

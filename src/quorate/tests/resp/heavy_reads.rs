@@ -1,4 +1,5 @@
-//! Heavy reads, which run on a frozen view and stream their reply, and many clients that are blocked on one key.
+//! Heavy reads, which run on a frozen view and stream their reply, and many clients that are blocked on one
+//! key.
 
 use std::collections::BTreeSet;
 

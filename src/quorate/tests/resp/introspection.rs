@@ -177,7 +177,8 @@ async fn every_subcommand_that_is_listed_is_served() {
         listed.trim_matches(['[', ']']).split(", ").map(|name| name.trim_matches('"')).collect();
     assert!(names.len() > 40, "{names:?}");
     for name in names {
-        // As in Redis, these reply with "unknown subcommand or wrong number of arguments" to an unknown option.
+        // As in Redis, these reply with "unknown subcommand or wrong number of arguments" to an unknown
+        // option.
         let arguments = match name {
             "xgroup|create" | "xgroup|setid" => "a b 0",
             "xinfo|stream" | "acl|cat" | "acl|genpass" | "acl|log" => "a",
@@ -190,7 +191,8 @@ async fn every_subcommand_that_is_listed_is_served() {
     cluster.stop().await;
 }
 
-/// Both sides are times that the server measures for the same commands, so their ratio does not depend on the machine.
+/// Both sides are times that the server measures for the same commands, so their ratio does not depend on the
+/// machine.
 #[tokio::test(flavor = "multi_thread")]
 async fn commandstats_include_the_time_of_a_plain_set() {
     let cluster = Cluster::single().await;

@@ -1,4 +1,5 @@
-//! Large collections that move between groups: slot migration, `RENAME`, `COPY`, stores, `DUMP` and `RESTORE`.
+//! Large collections that move between groups: slot migration, `RENAME`, `COPY`, stores, `DUMP` and
+//! `RESTORE`.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -83,7 +83,8 @@ async fn closed_connections_leak_nothing() {
         stream.write_all(sent).await.unwrap();
     }
     let mut redis = Redis::connect(addr).await;
-    // Connections are accepted in order. Until this one is, the count can be 1 while others wait in the backlog.
+    // Connections are accepted in order. Until this one is, the count can be 1 while others wait in the
+    // backlog.
     redis.call("PING").await;
     eventually("only one is left", async || {
         let metrics = String::from_utf8(cluster.client(0).get("/metrics").await.body.to_vec()).unwrap();

@@ -34,7 +34,8 @@ async fn log_syncs(cluster: &Cluster) -> u64 {
     total
 }
 
-/// Checks the cheapest of several attempts. Elections, timers and a pipeline that arrives in pieces only add syncs.
+/// Checks the cheapest of several attempts. Elections, timers and a pipeline that arrives in pieces only add
+/// syncs.
 async fn assert_few_syncs(cluster: &Cluster, script: &Script) {
     let mut counts = Vec::new();
     for server in cluster.servers.iter().cycle().take(9) {
@@ -178,8 +179,8 @@ async fn reads_of_large_values_are_not_logged() {
     cluster.stop().await;
 }
 
-/// The replies exceed the budget of a log entry and of a batch, because the pipeline itself creates the value, so that
-/// its size cannot be estimated. The length of each value shows when it was read.
+/// The replies exceed the budget of a log entry and of a batch, because the pipeline itself creates the
+/// value, so that its size cannot be estimated. The length of each value shows when it was read.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_see_exactly_the_preceding_writes() {
     const ROUNDS: usize = 20;

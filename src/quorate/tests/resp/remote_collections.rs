@@ -15,8 +15,8 @@ const CLIENTS: u64 = 4;
 const ROUNDS: u64 = 8;
 const LIST: &str = "list";
 
-/// Reads the list after its padding, and appends to it. The key is not declared, so the script runs on the client's node
-/// and does not queue behind the others.
+/// Reads the list after its padding, and appends to it. The key is not declared, so the script runs on the
+/// client's node and does not queue behind the others.
 const SCRIPT: &str = "local seen = redis.call('LRANGE', ARGV[1], 1, -1)
     redis.call('RPUSH', ARGV[1], ARGV[2])
     return table.concat(seen, ',')";

@@ -333,8 +333,8 @@ async fn scripts_change_large_collections_that_have_no_replica_on_their_node() {
     cluster.stop().await;
 }
 
-/// Regression test for nemesis round 5235130360069173865: a script read the write intent of a transaction that had yet to
-/// prepare in another group, and each group confirmed the script's reads at a different time.
+/// Regression test for nemesis round 5235130360069173865: a script read the write intent of a transaction
+/// that had yet to prepare in another group, and each group confirmed the script's reads at a different time.
 #[tokio::test(flavor = "multi_thread")]
 async fn script_that_writes_nothing_sees_no_part_of_a_transaction() {
     /// Long enough for a request to get as far as it can. The assertion holds for any timing.

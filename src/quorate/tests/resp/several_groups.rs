@@ -1,5 +1,5 @@
-//! Commands and backups behave with several groups as with one. With three groups, the keys `b`, `c` and `a` are in
-//! the groups 1, 2 and 3.
+//! Commands and backups behave with several groups as with one. With three groups, the keys `b`, `c` and `a`
+//! are in the groups 1, 2 and 3.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -4,7 +4,8 @@ use quorate_util::clock::wall_ms;
 
 use crate::support::{Cluster, Redis, eventually};
 
-/// Commands that make the key `#` expire at the time `@`, in ms, or `$`, in seconds. Their arguments are separated by `|`.
+/// Commands that make the key `#` expire at the time `@`, in ms, or `$`, in seconds. Their arguments are
+/// separated by `|`.
 const KEY_WRITES: &[&[&str]] = &[
     &["SET|#|v", "PEXPIREAT|#|@"],
     &["SET|#|v", "EXPIREAT|#|$"],

@@ -15,7 +15,8 @@ async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     join_all((0..count).map(|_| TcpStream::connect(address))).await.into_iter().map(Result::unwrap).collect()
 }
 
-/// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed connection.
+/// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed
+/// connection.
 async fn fill_segment(redis: &mut Redis) -> Result<(), Option<String>> {
     for index in 0..6 {
         redis.send(&request(&format!("SET k{index} {}", "v".repeat(1 << 20)))).await;
@@ -86,7 +87,8 @@ async fn node_without_free_descriptors_continues_when_it_has_some_again() {
                 break failure;
             }
         };
-        // A write that is already waiting for a new segment has an unknown outcome, which closes its connection.
+        // A write that is already waiting for a new segment has an unknown outcome, which closes its
+        // connection.
         assert!(failure.as_ref().is_none_or(|reply| reply.starts_with("-OOM")), "{failure:?}");
         cluster.nodes[0].wait_for_log("the disk is full").await;
         set_limit(OPEN_FILES);

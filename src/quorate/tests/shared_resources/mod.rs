@@ -1,4 +1,5 @@
-//! No client can stop a node or starve other clients. Each test runs three processes, with one group and with three.
+//! No client can stop a node or starve other clients. Each test runs three processes, with one group and with
+//! three.
 
 mod connections;
 mod cpu;
@@ -7,7 +8,8 @@ mod tenants;
 
 use crate::support::{Redis, request};
 
-/// Locked by each test that saturates the CPUs on purpose. Two of them would make each other's requests time out.
+/// Locked by each test that saturates the CPUs on purpose. Two of them would make each other's requests time
+/// out.
 static CPUS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Sends commands as a pipeline, and returns their replies.

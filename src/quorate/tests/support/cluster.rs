@@ -157,8 +157,8 @@ impl Drop for Server {
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
-            // The RESP server and the transport refer to the node. These cycles would keep its files open until
-            // all tests have ended. The transport drops its reference before it waits for its tasks.
+            // The RESP server and the transport refer to the node. These cycles would keep its files open
+            // until all tests have ended. The transport drops its reference before it waits for its tasks.
             self.node.detach_adapters();
             self.node.storage().transport.shutdown().now_or_never();
         }

@@ -1,5 +1,5 @@
-//! A RESP connection for tests. It panics on errors and returns replies as text: `+OK`, `:1`, `"bulk"`, `nil`,
-//! `[a, b]`, `{k v}`, `-ERR …`.
+//! A RESP connection for tests. It panics on errors and returns replies as text: `+OK`, `:1`, `"bulk"`,
+//! `nil`, `[a, b]`, `{k v}`, `-ERR …`.
 
 use std::net::SocketAddr;
 
@@ -42,8 +42,8 @@ impl Redis {
         Some(self.0.read_reply().await.unwrap().to_string())
     }
 
-    /// Reads the next reply without keeping it. Returns its size on the wire, and the errors in it as they were
-    /// sent.
+    /// Reads the next reply without keeping it. Returns its size on the wire, and the errors in it as they
+    /// were sent.
     pub(crate) async fn skip_reply(&mut self) -> (usize, Vec<String>) {
         let (bytes, errors) = self.0.skip_reply().await.unwrap();
         (bytes, errors.iter().map(|error| format!("-{error}\r\n")).collect())

@@ -11,7 +11,8 @@ pub(super) const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// Only a failing test reaches this timeout, even with unoptimised nodes on a busy machine.
 pub(super) const REQUEST_TIMEOUT_MS: u64 = 60_000;
 
-/// Returns the number of data groups of a cluster whose test does not choose one: `DATA_GROUPS`, or else three.
+/// Returns the number of data groups of a cluster whose test does not choose one: `DATA_GROUPS`, or else
+/// three.
 pub(crate) fn data_groups() -> u32 {
     std::env::var("DATA_GROUPS").map_or(3, |groups| groups.parse().expect("DATA_GROUPS is a number"))
 }
@@ -27,6 +28,7 @@ pub(crate) fn configure_process(command: &mut Command) -> &mut Command {
         .env("QUORATE_LOG_SEGMENT", LOG_SEGMENT_BYTES.to_string())
         .env("QUORATE_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT_MS}ms"))
         .env("QUORATE_SHUTDOWN_DELAY", "0")
-        // If sled finds the `sync` command, it waits for every disk of the machine. These nodes lose no power.
+        // If sled finds the `sync` command, it waits for every disk of the machine. These nodes lose no
+        // power.
         .env("PATH", "/nonexistent")
 }

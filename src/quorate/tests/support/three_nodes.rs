@@ -9,7 +9,8 @@ use tempfile::NamedTempFile;
 
 use super::{AuthCluster, Client, HttpResponse, Process, Redis, eventually};
 
-/// Returns a loopback address that nothing else uses, so that its ports are free and stay free during a restart.
+/// Returns a loopback address that nothing else uses, so that its ports are free and stay free during a
+/// restart.
 pub(crate) fn own_loopback() -> Ipv4Addr {
     static CLUSTERS: AtomicU8 = AtomicU8::new(0);
     let [low, high, ..] = std::process::id().to_le_bytes();
@@ -103,7 +104,8 @@ impl ThreeNodes {
         secret
     }
 
-    /// Checks that every replica has the leader's reply to each of `reads`, and still has it after all nodes are killed.
+    /// Checks that every replica has the leader's reply to each of `reads`, and still has it after all nodes
+    /// are killed.
     pub(crate) async fn check_agreement_and_restart(mut self, reads: &[&str]) {
         let mut redis = self.redis(0).await;
         let mut expected = Vec::new();

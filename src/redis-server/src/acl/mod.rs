@@ -1,7 +1,8 @@
-//! Access control: keeps each connection's user current, and refuses the commands that its [`rules`] do not allow.
+//! Access control: keeps each connection's user current, and refuses the commands that its [`rules`] do not
+//! allow.
 //!
-//! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection closes. Error
-//! texts are those of Redis 7.0.
+//! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection
+//! closes. Error texts are those of Redis 7.0.
 
 pub(crate) mod rules;
 
@@ -174,7 +175,8 @@ impl Guard<'_> {
         }
     }
 
-    /// Checks the keys of a plan, which belongs to the command with this spec and arguments, or to one of its steps.
+    /// Checks the keys of a plan, which belongs to the command with this spec and arguments, or to one of its
+    /// steps.
     #[inline(always)]
     pub(crate) fn check_plan(
         self,

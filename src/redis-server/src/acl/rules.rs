@@ -1,8 +1,9 @@
 //! Checks a command against the rules of a user. Pure.
 //!
-//! [`check_arguments`] decides as Redis does, from the command's categories and key specifications. [`check_plan`] then
-//! checks the keys that the command will really use. That covers the keys that are not among the arguments, such as the
-//! destination of `MOVE`, and any disagreement between a key specification and a planner.
+//! [`check_arguments`] decides as Redis does, from the command's categories and key specifications.
+//! [`check_plan`] then checks the keys that the command will really use. That covers the keys that are not
+//! among the arguments, such as the destination of `MOVE`, and any disagreement between a key specification
+//! and a planner.
 //!
 //! Unlike in Redis, key patterns also limit the commands that list, count or flush keys.
 
@@ -90,7 +91,8 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
         names.iter().find(|name| !allows(name)).map_or(Ok(()), |name| Err(Refusal::Channel(name.clone())))
     };
     match command.name {
-        // Subscribers trust the server's channels, so a user who is kept from any key or command cannot forge events.
+        // Subscribers trust the server's channels, so a user who is kept from any key or command cannot forge
+        // events.
         "publish" | "spublish" => channels(&arguments[..arguments.len().min(1)], &|name| {
             !is_server_channel(name) && selector.allows_channel(name)
         }),
@@ -218,8 +220,8 @@ fn check_stored(selector: &Selector, least: KeyAccess, command: &Command) -> Res
     command.nested().try_for_each(|nested| check_stored(selector, least, nested))
 }
 
-/// The user needs access to every key that the command could return or delete: with a pattern, all keys that start with
-/// the pattern's literal prefix.
+/// The user needs access to every key that the command could return or delete: with a pattern, all keys that
+/// start with the pattern's literal prefix.
 fn allows_keyspace(selector: &Selector, namespace: NamespaceId, operation: &KeyspaceOp) -> bool {
     let (access, prefix) = match operation {
         // Like the statistics of `INFO`, it covers all namespaces.

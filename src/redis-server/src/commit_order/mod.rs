@@ -1,7 +1,7 @@
 //! Delivers the Pub/Sub messages of transactions in commit order. See `docs/design/pipelines.md`.
 //!
-//! The sender announces the keys that it will write to every node, commits, and then sends the messages with the
-//! commit's versions. Each node's [`ReorderBuffer`] delays them until no earlier commit can still arrive.
+//! The sender announces the keys that it will write to every node, commits, and then sends the messages with
+//! the commit's versions. Each node's [`ReorderBuffer`] delays them until no earlier commit can still arrive.
 
 mod reorder_buffer;
 
@@ -27,7 +27,8 @@ use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_SENDER_CHECK_INTERVAL};
 
 pub(crate) use self::reorder_buffer::ReorderBuffer;
 
-/// The first byte of this module's requests, which distinguishes them from the other Pub/Sub traffic between nodes.
+/// The first byte of this module's requests, which distinguishes them from the other Pub/Sub traffic between
+/// nodes.
 pub(crate) const COMMIT_ORDER: u8 = 4;
 
 /// The type tags of the requests between nodes.
@@ -60,15 +61,15 @@ impl Message {
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
     id: u64,
-    /// The nodes that confirmed the announcement before the commit. Any other node could deliver out of order, so it
-    /// disconnects the subscribers instead.
+    /// The nodes that confirmed the announcement before the commit. Any other node could deliver out of
+    /// order, so it disconnects the subscribers instead.
     nodes: Vec<NodeId>,
     /// The version of the commit for each announced key.
     versions: Vec<u64>,
 }
 
-/// Writes a transaction. If it has messages, writes a key and commits, also returns the [`Publication`] to pass to
-/// [`publish`].
+/// Writes a transaction. If it has messages, writes a key and commits, also returns the [`Publication`] to
+/// pass to [`publish`].
 pub(crate) async fn write(
     node: &ClusterNode,
     mut txn: Txn,
@@ -118,7 +119,8 @@ fn request(tag: u8, id: u64) -> Vec<u8> {
     out
 }
 
-/// Sends a request to all nodes, including this one. The future returns the responses of those that are alive.
+/// Sends a request to all nodes, including this one. The future returns the responses of those that are
+/// alive.
 fn send(node: &ClusterNode, request: Vec<u8>) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
     let request = Bytes::from(request);
     let own = node.resp_bridge().redis().map(|redis| (node.id(), redis.handle_broadcast(request.clone())));
@@ -130,8 +132,8 @@ fn send(node: &ClusterNode, request: Vec<u8>) -> impl Future<Output = Vec<(NodeI
     }
 }
 
-/// Delivers the messages of a committed transaction on all nodes, and returns the number of receivers of each.
-/// Without a `publication` they are delivered at once.
+/// Delivers the messages of a committed transaction on all nodes, and returns the number of receivers of
+/// each. Without a `publication` they are delivered at once.
 ///
 /// The caller must hold no latch or lock: delivery waits for concurrent transactions on the same keys.
 pub(crate) async fn publish(
@@ -169,8 +171,8 @@ pub(crate) async fn await_delivery(shared: &RespShared, id: u64) {
     }
 }
 
-/// Handles a request of [`write`] or [`publish`], from this node or another one. The response to the latter has whether
-/// the messages are delayed, and the number of receivers of each.
+/// Handles a request of [`write`] or [`publish`], from this node or another one. The response to the latter
+/// has whether the messages are delayed, and the number of receivers of each.
 pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Bytes, DecodeError> {
     let buffer = &shared.reorder_buffer;
     let deliver = |message: &Message| deliver(shared, message);
@@ -208,8 +210,8 @@ fn deliver(shared: &RespShared, message: &Message) -> u64 {
     shared.broker.publish(message.is_shard, &message.channel, &message.text) as u64
 }
 
-/// Passes messages to the reorder buffer, and disconnects their subscribers if it drops them. Returns whether they are
-/// delayed, and the number of receivers of each.
+/// Passes messages to the reorder buffer, and disconnects their subscribers if it drops them. Returns whether
+/// they are delayed, and the number of receivers of each.
 fn commit_messages(
     shared: &Arc<RespShared>,
     id: u64,
@@ -250,7 +252,8 @@ fn commit_messages(
     (true, counts)
 }
 
-/// Waits for delayed messages, and ends the announcements that delay them for too long. Returns whether they were delivered.
+/// Waits for delayed messages, and ends the announcements that delay them for too long. Returns whether they
+/// were delivered.
 async fn await_release(shared: &RespShared, id: u64, mut delivered: oneshot::Receiver<Vec<u64>>) -> bool {
     let buffer = &shared.reorder_buffer;
     let deliver = |message: &Message| deliver(shared, message);

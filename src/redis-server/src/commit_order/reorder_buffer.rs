@@ -1,8 +1,9 @@
 //! A node's buffer of the messages that wait for earlier commits.
 //!
-//! A transaction is announced before it commits. When the messages of a transaction arrive, all earlier commits on
-//! its keys have therefore been announced. The messages wait until those announcements have ended, and are then
-//! delivered in version order. The messages of a transaction that the buffer has forgotten are dropped.
+//! A transaction is announced before it commits. When the messages of a transaction arrive, all earlier
+//! commits on its keys have therefore been announced. The messages wait until those announcements have ended,
+//! and are then delivered in version order. The messages of a transaction that the buffer has forgotten are
+//! dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +64,8 @@ struct KeyQueue {
 }
 
 impl ReorderBuffer {
-    /// Records that a transaction is about to write `keys`. A full buffer ignores it, and so drops its messages.
+    /// Records that a transaction is about to write `keys`. A full buffer ignores it, and so drops its
+    /// messages.
     pub(super) fn announce(&mut self, id: u64, sender: NodeId, keys: Vec<Bytes>, deliver: Deliver<'_>) {
         while let Some((&oldest, pending)) = self.pending.first_key_value()
             && pending.announced_at.elapsed() > ANNOUNCEMENT_TTL
@@ -126,8 +128,9 @@ impl ReorderBuffer {
         counts_rx
     }
 
-    /// Called each time that a committed transaction has waited for [`MESSAGE_DELAY_MAX`]. The first call drops
-    /// the overdue announcements on its keys, whose senders have probably failed. The second drops the transaction.
+    /// Called each time that a committed transaction has waited for [`MESSAGE_DELAY_MAX`]. The first call
+    /// drops the overdue announcements on its keys, whose senders have probably failed. The second drops the
+    /// transaction.
     pub(super) fn stop_waiting(&mut self, id: u64, deliver: Deliver<'_>) {
         let Some(&sequence) = self.sequences.get(&id) else { return };
         let Some(Pending { commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {

@@ -1,5 +1,5 @@
-//! The memory of connection buffers. Idle connections return their buffers to a per-thread pool, and take from it when
-//! input arrives, because allocations above a kilobyte are slow. Oversized buffers shrink.
+//! The memory of connection buffers. Idle connections return their buffers to a per-thread pool, and take
+//! from it when input arrives, because allocations above a kilobyte are slow. Oversized buffers shrink.
 
 use std::array::from_fn;
 use std::cell::RefCell;
@@ -10,7 +10,8 @@ use quorate_common::client_memory::MemoryCharge;
 
 use crate::limits::{RESP_NEW_BUFFER_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX};
 
-/// A buffer is copied into a smaller allocation when its data has fallen to its peak size divided by this number.
+/// A buffer is copied into a smaller allocation when its data has fallen to its peak size divided by this
+/// number.
 const SHRINK_DIVISOR: usize = 4;
 
 thread_local! {
@@ -33,13 +34,15 @@ pub(super) fn acquire(buffer: &mut BytesMut) {
     }
 }
 
-/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size. Shrinks any other.
+/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size.
+/// Shrinks any other.
 #[inline(always)]
 pub(super) fn release(buffer: &mut BytesMut, charge: &mut MemoryCharge) {
     if !buffer.is_empty() {
         return shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
     }
-    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs out.
+    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs
+    // out.
     let fits = buffer.capacity() > 0 && buffer.capacity().max(charge.bytes()) <= RESP_POOLED_BUFFER_BYTES_MAX;
     POOL.with_borrow_mut(|(count, pool)| match pool.get_mut(*count).filter(|_| fits) {
         Some(free) => {
@@ -68,7 +71,8 @@ mod tests {
 
     use super::*;
 
-    /// Releases a buffer of `bytes` that is consumed but for one, and returns it with the next one from the pool.
+    /// Releases a buffer of `bytes` that is consumed but for one, and returns it with the next one from the
+    /// pool.
     fn recycled(bytes: usize) -> (BytesMut, BytesMut) {
         let mut charge = Arc::<ClientMemory>::default().open_account().buffer();
         let mut buffer = BytesMut::from(&vec![b'x'; bytes][..]);

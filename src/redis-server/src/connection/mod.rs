@@ -90,7 +90,8 @@ struct Connection {
     is_not_reading: bool,
     /// The deadline by which the client must have read some of its replies.
     stall_deadline: Option<Instant>,
-    /// Set once the listener is stopping: the time after which only an open transaction can send more commands.
+    /// Set once the listener is stopping: the time after which only an open transaction can send more
+    /// commands.
     read_deadline: Option<Instant>,
     /// Whether commands arrived after the listener began to stop.
     received_during_shutdown: bool,
@@ -100,8 +101,8 @@ struct Connection {
     time_slice: YieldBudget,
 }
 
-/// Serves a client until it disconnects, is killed, or `stopping` provides a read deadline. In the last two cases,
-/// pending replies are still sent.
+/// Serves a client until it disconnects, is killed, or `stopping` provides a read deadline. In the last two
+/// cases, pending replies are still sent.
 pub(crate) async fn serve(
     stream: Stream,
     ticket: Ticket,
@@ -254,7 +255,8 @@ impl Connection {
         result
     }
 
-    /// Accounts for the `count` arguments of a batch, which have `bytes`, and for the incomplete command after them.
+    /// Accounts for the `count` arguments of a batch, which have `bytes`, and for the incomplete command
+    /// after them.
     #[inline]
     fn charge_arguments(&mut self, count: usize, bytes: usize) {
         let (stored, stored_bytes) = self.parser.stored_arguments();
@@ -282,7 +284,8 @@ impl Connection {
         if self.session.caller.is_none()
             && let Some(node) = self.shared.node()
         {
-            // It succeeds if the user `default` needs no password. Otherwise the first command reports why not.
+            // It succeeds if the user `default` needs no password. Otherwise the first command reports why
+            // not.
             let _ = acl::current(node.authenticator(), &mut self.session, clock::wall_ms());
         }
         let needs_auth = self.needs_auth();
@@ -538,7 +541,8 @@ impl Connection {
         !self.output.is_empty() || self.stream.has_buffered_output() && !self.session.client.is_broken()
     }
 
-    /// Returns when the connection closes unless the client sends something. Subscribers and monitors only listen.
+    /// Returns when the connection closes unless the client sends something. Subscribers and monitors only
+    /// listen.
     fn idle_deadline(&self) -> Option<Instant> {
         let timeout_s = self.shared.config.timeout;
         let is_monitor = || self.session.subscriptions.as_ref().is_some_and(|own| own.is_monitor());
@@ -735,8 +739,8 @@ fn may_block(frame: &Frame) -> bool {
     })
 }
 
-/// Ends a blocked command as if it had timed out. A client that set no timeout expects no null reply, so its connection
-/// closes instead. The command is between two attempts, so it has popped nothing.
+/// Ends a blocked command as if it had timed out. A client that set no timeout expects no null reply, so its
+/// connection closes instead. The command is between two attempts, so it has popped nothing.
 fn unblock_at_shutdown(blocked: &mut BlockedCommand) -> Result<(), CloseReason> {
     if !blocked.has_timeout() {
         return Err(CloseReason::ByServer);
@@ -745,8 +749,8 @@ fn unblock_at_shutdown(blocked: &mut BlockedCommand) -> Result<(), CloseReason> 
     Ok(())
 }
 
-/// Recognises the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP request,
-/// `Host:` precedes anything that a web page controls.
+/// Recognises the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP
+/// request, `Host:` precedes anything that a web page controls.
 fn is_http(frame: &Frame) -> bool {
     frame
         .first()

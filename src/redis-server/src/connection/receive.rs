@@ -63,8 +63,8 @@ pub(super) fn poll_receive(
     })
 }
 
-/// Discards input until the client has received the replies in the kernel's send queue. Input that arrives after the
-/// socket is closed resets the connection, which destroys that queue.
+/// Discards input until the client has received the replies in the kernel's send queue. Input that arrives
+/// after the socket is closed resets the connection, which destroys that queue.
 pub(super) async fn await_delivery(stream: &mut Stream) {
     let deadline = Instant::now() + RESP_STALL_MAX;
     let mut scratch = vec![0; RESP_READ_BYTES];
@@ -96,8 +96,8 @@ pub(super) async fn linger(stream: &mut Stream) {
     let _ = timeout(RESP_LINGER_TIMEOUT, discard).await;
 }
 
-/// Like [`linger`], but returns early if the client sends nothing. Connection pools do not notice that an idle
-/// connection was closed, so waiting for them would delay every shutdown.
+/// Like [`linger`], but returns early if the client sends nothing. Connection pools do not notice that an
+/// idle connection was closed, so waiting for them would delay every shutdown.
 pub(super) async fn linger_unless_idle(stream: &mut Stream) {
     let mut byte = [0; 1];
     if let Ok(Ok(1..)) = timeout(RESP_IDLE_LINGER_TIMEOUT, stream.read(&mut byte)).await {

@@ -1,9 +1,9 @@
-//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands for the
-//! same group thus share a read index round or a log entry.
+//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands
+//! for the same group thus share a read index round or a log entry.
 //!
-//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log too, in
-//! order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some commands can
-//! do either.
+//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log
+//! too, in order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some
+//! commands can do either.
 
 mod pop;
 mod prepare;
@@ -175,8 +175,8 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of data commands
-    /// is boxed, because this future is part of every connection.
+    /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of
+    /// data commands is boxed, because this future is part of every connection.
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
         let has_loader = self.node.read_through().has_loader(self.context.namespace);
         if has_loader && self.session.queue.is_none() {
@@ -189,7 +189,8 @@ impl Executor<'_> {
                 }
             }
         }
-        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
+        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a
+        // run.
         let may_mix = frames.len() - at > 1 && self.session.tracking.is_none() && !has_loader;
         let mut run = CommandRun::new(frames.len() - at, may_mix);
         // A `local` read that follows a logged one could return an older value.
@@ -312,8 +313,8 @@ impl Executor<'_> {
                     let fill =
                         fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
                     if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
-                        // The later reads are repeated. Their results must neither wait for a slow client, nor be older
-                        // than a value for which this command waits.
+                        // The later reads are repeated. Their results must neither wait for a slow client,
+                        // nor be older than a value for which this command waits.
                         let results = found.drain(own).collect();
                         if completed + 1 < commands {
                             blocking::free(found);
@@ -351,8 +352,9 @@ impl Executor<'_> {
         commands
     }
 
-    /// Prepares for the rest of a run that has stopped early. The next run has at most one command more than `commands`.
-    /// Otherwise each run would submit the whole rest of the pipeline again, and charge it to the rate limit.
+    /// Prepares for the rest of a run that has stopped early. The next run has at most one command more than
+    /// `commands`. Otherwise each run would submit the whole rest of the pipeline again, and charge it to the
+    /// rate limit.
     fn resume_after(&mut self, commands: usize) {
         self.session.run_commands_max = commands + 1;
         self.session.rewind_transaction();
@@ -392,23 +394,24 @@ impl Executor<'_> {
 
     /// Submits the writes of a run.
     async fn write(&mut self, run: &mut CommandRun) -> Completed<WriteOk> {
-        // An asynchronous acknowledgement carries no version, so it is used only if the replies are just `OK`, and if the
-        // client neither tracks keys nor uses `WAIT`.
+        // An asynchronous acknowledgement carries no version, so it is used only if the replies are just
+        // `OK`, and if the client neither tracks keys nor uses `WAIT`.
         let allows_async_ack =
             !run.needs_replies && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
         let is_ordered = self.session.listener_kind == ListenerKind::Standalone
             || run.writes.iter().any(Command::may_return_data);
-        // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume halfway.
+        // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume
+        // halfway.
         let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
         let written = self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
             self.session.written_groups.insert(ok.group);
         }
-        // Writes to several groups may share a transaction, whose results name only one of them. A write that has
-        // failed may have been applied.
+        // Writes to several groups may share a transaction, whose results name only one of them. A write that
+        // has failed may have been applied.
         if run.spans_slots() || written.results.iter().any(Result::is_err) {
             self.session.written_groups = GroupFilter::ALL;
         }
@@ -422,8 +425,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns whether the keys of one command were read from several states. That happens even in one group, if the values
-/// exceed one response or a slot migrates.
+/// Returns whether the keys of one command were read from several states. That happens even in one group, if
+/// the values exceed one response or a slot migrates.
 fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
     let mut states = results.iter().flatten().map(|found| (found.group, found.revision, found.time_ms));
     states.next().is_some_and(|first| states.any(|state| state != first))

@@ -1,7 +1,7 @@
 //! Pops from the first non-empty of some keys, as `LMPOP` and `BLPOP` do.
 //!
-//! The keys are read first, so that empty ones cost no log entry. The pop then has the condition that its key is still
-//! the first that exists. Pushes and pops that do not change this cause no conflict.
+//! The keys are read first, so that empty ones cost no log entry. The pop then has the condition that its key
+//! is still the first that exists. Pushes and pops that do not change this cause no conflict.
 
 use quorate_base::key::Key;
 use quorate_base::mutant;
@@ -74,7 +74,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns the index of the first key that exists. The keys after it do not matter, even if their reads have failed.
+/// Returns the index of the first key that exists. The keys after it do not matter, even if their reads have
+/// failed.
 fn first_present(found: &[Result<ReadOk>]) -> Result<Option<usize>> {
     for (index, found) in found.iter().enumerate() {
         if found.as_ref().map_err(Clone::clone)?.entry.is_some() {

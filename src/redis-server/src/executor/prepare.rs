@@ -43,8 +43,8 @@ pub(super) enum Alone {
 }
 
 impl Executor<'_> {
-    /// Lets this node's cluster metadata catch up if a command names a database that the node does not know yet. A key
-    /// that looks like such a number only costs a read of the metadata.
+    /// Lets this node's cluster metadata catch up if a command names a database that the node does not know
+    /// yet. A key that looks like such a number only costs a read of the metadata.
     pub(super) async fn catch_up_to_databases(&mut self, frame: &Frame) {
         if self.session.listener_kind == ListenerKind::Cluster || self.caller.is_err() {
             return;
@@ -58,7 +58,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Checks and plans a command, and adds it to the run if it can join. Changes nothing else but the open transaction.
+    /// Checks and plans a command, and adds it to the run if it can join. Changes nothing else but the open
+    /// transaction.
     pub(super) fn add_to_run(
         &mut self,
         run: &mut CommandRun,
@@ -126,8 +127,8 @@ impl Executor<'_> {
         let context = self.queue_context();
         self.guard().check_command(entry, &context, frame)?;
         databases::check_selected(self.node, entry.kind, context.namespace)?;
-        // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after it
-        // are checked for its database.
+        // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after
+        // it are checked for its database.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
             && let Ok(database) = databases::parse_select(&context, &frame[1..])
         {
@@ -181,7 +182,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Queues a command for `EXEC`, unless it is not allowed. As in Redis, other errors are reported by `EXEC`.
+    /// Queues a command for `EXEC`, unless it is not allowed. As in Redis, other errors are reported by
+    /// `EXEC`.
     fn queue(&mut self, entry: &CommandEntry, frame: &Frame) -> Result<(), Value> {
         let context = self.queue_context();
         let arguments = &frame[1..];
@@ -314,7 +316,8 @@ fn fits_one_transaction(deletes: &[Command]) -> bool {
     deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
 }
 
-/// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be searched.
+/// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be
+/// searched.
 fn write_scope(entry: &CommandEntry) -> WriteScope {
     match entry.kind {
         CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,

@@ -1,8 +1,9 @@
 //! A run: consecutive commands of a pipeline that are sent to the node as one request.
 //!
-//! A run without writes is a list of reads. From its first write on, it is a list of store commands, in which a read is
-//! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
-//! stops within a Redis command. The exception is a `DEL` that is too large for a transaction, which is a run of its own.
+//! A run without writes is a list of reads. From its first write on, it is a list of store commands, in which
+//! a read is a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that
+//! is cut short never stops within a Redis command. The exception is a `DEL` that is too large for a
+//! transaction, which is a run of its own.
 
 use std::mem::take;
 
@@ -28,8 +29,8 @@ pub(super) enum Step {
     Ready(Value),
     Rejected(Value),
     Queued,
-    /// The command consumes this many of the run's read results or, if the run has writes, one write result. With a
-    /// plan, it acquires a fill lease if it misses.
+    /// The command consumes this many of the run's read results or, if the run has writes, one write result.
+    /// With a plan, it acquires a fill lease if it misses.
     Read(usize, ReadReplyBuilder, Option<Box<FillPlan>>),
     /// The command consumes this many of the run's write results.
     Write(usize, WriteReplyBuilder),
@@ -100,7 +101,8 @@ impl CommandRun {
         self.is_next_loggable && reserve(&mut self.read_bytes, sizes)
     }
 
-    /// Accounts for the reads that a first write would move to the log. Returns `false` if the run must end before it.
+    /// Accounts for the reads that a first write would move to the log. Returns `false` if the run must end
+    /// before it.
     pub(super) fn reserve_earlier_reads(&mut self, node: &ClusterNode) -> bool {
         reserve(
             &mut self.read_bytes,

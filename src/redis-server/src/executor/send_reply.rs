@@ -1,4 +1,5 @@
-//! Builds and writes the replies of a run, so that a large one neither stalls the event loop nor is copied as a whole.
+//! Builds and writes the replies of a run, so that a large one neither stalls the event loop nor is copied as
+//! a whole.
 
 use bytes::BytesMut;
 use quorate_base::limits::HEAVY_STRING_BYTES;
@@ -31,8 +32,8 @@ impl Executor<'_> {
         cost.build(self.shared, self.session, move || read_reply(&context, &mut results, builder)).await
     }
 
-    /// Writes the reply to a read that is heavy, or that has missed and needs a `fill`. No later reply may be written if this leaves a
-    /// `large_reply` in the session.
+    /// Writes the reply to a read that is heavy, or that has missed and needs a `fill`. No later reply may be
+    /// written if this leaves a `large_reply` in the session.
     pub(super) async fn send_slow_read(
         &mut self,
         row: Option<usize>,
@@ -64,7 +65,8 @@ impl Executor<'_> {
         self.send_reply(reply, true, out).await;
     }
 
-    /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session as `large_reply`.
+    /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session as
+    /// `large_reply`.
     pub(super) async fn send_reply(&mut self, reply: Value, is_last: bool, out: &mut BytesMut) {
         let bytes = reply.bytes();
         if is_large(&reply, bytes) {

@@ -1,5 +1,5 @@
-//! Describes a run for the slow log. The description is built from the run's commands after it has ended, so a fast run
-//! pays nothing for it.
+//! Describes a run for the slow log. The description is built from the run's commands after it has ended, so
+//! a fast run pays nothing for it.
 
 use bytes::Bytes;
 use quorate_base::integer::parse_integer;
@@ -64,7 +64,8 @@ fn is_command(frame: &Frame, command: ServerCommand) -> bool {
         .is_some_and(|entry| matches!(entry.kind, CommandKind::Server(found) if found == command))
 }
 
-/// Returns the first key of these commands. Keys after a `SELECT` do not count: they are in another namespace.
+/// Returns the first key of these commands. Keys after a `SELECT` do not count: they are in another
+/// namespace.
 fn first_key(frames: &[Frame]) -> Option<&Bytes> {
     frames.iter().take_while(|frame| !is_command(frame, ServerCommand::Select)).find_map(key_of)
 }

@@ -1,7 +1,8 @@
 //! Sends a tracking client the invalidations for its own writes before the replies to those writes.
 //!
-//! The node's change feed is milliseconds behind the leaders, and in that time the client would read its stale copy.
-//! So after a write that may affect a cached key, the connection fetches the latest changes of that key's group.
+//! The node's change feed is milliseconds behind the leaders, and in that time the client would read its
+//! stale copy. So after a write that may affect a cached key, the connection fetches the latest changes of
+//! that key's group.
 
 use bytes::BytesMut;
 use futures_util::future::join_all;

@@ -1,5 +1,5 @@
-//! Executes the commands that cannot share a run: server, keyspace, multi-step and blocking commands, and reads
-//! of keys in several groups.
+//! Executes the commands that cannot share a run: server, keyspace, multi-step and blocking commands, and
+//! reads of keys in several groups.
 
 use std::borrow::Cow;
 
@@ -34,8 +34,8 @@ use crate::session::GroupFilter;
 use crate::{command_table, keyspace, server, waiting};
 
 impl Executor<'_> {
-    /// Executes the first of `frames`, and writes its reply. Returns the number of commands completed: none if it blocks,
-    /// and several if they are consecutive scripts.
+    /// Executes the first of `frames`, and writes its reply. Returns the number of commands completed: none
+    /// if it blocks, and several if they are consecutive scripts.
     pub(super) async fn run_alone(
         &mut self,
         alone: Alone,
@@ -159,8 +159,8 @@ impl Executor<'_> {
         self.build_read_reply(found, builder).await
     }
 
-    /// Attempts a blocking `XREADGROUP`. The first attempt registers the consumer. Later ones read the streams first, so
-    /// that waiting costs no log entry.
+    /// Attempts a blocking `XREADGROUP`. The first attempt registers the consumer. Later ones read the
+    /// streams first, so that waiting costs no log entry.
     async fn read_group(
         &self,
         mut commands: Few<Command>,
@@ -206,7 +206,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns whether a command may write. If it is executed alone, the groups that it writes to are not recorded.
+/// Returns whether a command may write. If it is executed alone, the groups that it writes to are not
+/// recorded.
 fn may_write(entry: &CommandEntry) -> bool {
     entry.writes
         || entry.spec.has(Property::WritesAnyKey)

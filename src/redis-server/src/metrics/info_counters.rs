@@ -68,7 +68,8 @@ impl Totals {
     }
 }
 
-/// The numbers of commands, received bytes and sent bytes at one moment, and their rates since the previous sample.
+/// The numbers of commands, received bytes and sent bytes at one moment, and their rates since the previous
+/// sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RateSample {
     at: Instant,

@@ -26,8 +26,8 @@ use crate::limits::{
 /// The counters of one command.
 #[derive(Debug, Default)]
 struct CommandCounters {
-    /// The calls by their latency, as in [`CommandStats::latencies`]. There is no other count of calls, so the histogram
-    /// costs a command no additional update.
+    /// The calls by their latency, as in [`CommandStats::latencies`]. There is no other count of calls, so
+    /// the histogram costs a command no additional update.
     latencies: [AtomicU64; LATENCY_BUCKETS],
     failed: AtomicU64,
     rejected: AtomicU64,

@@ -46,7 +46,8 @@ pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[
     let Some(copy) = read_only_libraries(call, requests) else {
         return eval_with(call, LibraryView::default(), requests).await;
     };
-    // Functions that cannot write run while the libraries are confirmed, because their replies can be discarded.
+    // Functions that cannot write run while the libraries are confirmed, because their replies can be
+    // discarded.
     let functions = call.node.functions();
     let confirm = async {
         match functions.read().await {
@@ -61,7 +62,8 @@ pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[
     }
 }
 
-/// Returns this node's unconfirmed copy of the libraries if, according to it, all calls are of read-only functions.
+/// Returns this node's unconfirmed copy of the libraries if, according to it, all calls are of read-only
+/// functions.
 fn read_only_libraries(call: &Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Option<Arc<Libraries>> {
     if !requests.iter().all(|(variant, _)| matches!(variant.source, ScriptSource::Function)) {
         return None;

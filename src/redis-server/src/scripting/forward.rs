@@ -1,8 +1,8 @@
 //! Forwards scripts to the leader of their first key. All scripts for a key then share one queue, and most of
 //! their reads are local.
 //!
-//! The leader commits a job's replies and writes atomically, under a proposal of the client's node. That node recovers
-//! them if the response is lost, or runs the job itself once the group has fenced the proposal.
+//! The leader commits a job's replies and writes atomically, under a proposal of the client's node. That node
+//! recovers them if the response is lost, or runs the job itself once the group has fenced the proposal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +47,8 @@ const UNKNOWN_OUTCOME: u8 = 3;
 struct ForwardRequest {
     /// The id of the client's user.
     user: u64,
-    /// The version of the sender's user registry. A receiver with an older one could allow what has been revoked.
+    /// The version of the sender's user registry. A receiver with an older one could allow what has been
+    /// revoked.
     users_version: u64,
     namespace: u16,
     is_resp3: bool,
@@ -85,8 +86,8 @@ pub(super) struct Delegator {
     protocol: RespVersion,
 }
 
-/// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally instead, for
-/// example because this node leads or the leader has failed.
+/// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally
+/// instead, for example because this node leads or the leader has failed.
 pub(super) async fn run(
     node: &ClusterNode,
     job: &ScriptJob,
@@ -114,7 +115,8 @@ pub(super) async fn run(
             users_version: node.authenticator().version(),
             namespace: context.namespace,
             is_resp3: protocol == RespVersion::Resp3,
-            // The leader gives up first, so that its refusal arrives before the deadline makes the outcome unknown.
+            // The leader gives up first, so that its refusal arrives before the deadline makes the outcome
+            // unknown.
             timeout_ms: (deadline - KEY_WAIT_MARGIN_MAX).saturating_duration_since(Instant::now()).as_millis()
                 as u64,
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
@@ -163,7 +165,8 @@ async fn recover(
 /// Returns the replies that the commit of a batch must store for the nodes that forwarded its jobs.
 ///
 /// # Errors
-/// If those nodes disagree about the group, because the key's slot has just migrated. The jobs then commit separately.
+/// If those nodes disagree about the group, because the key's slot has just migrated. The jobs then commit
+/// separately.
 pub(super) fn delegation(
     jobs: &[Arc<ScriptJob>],
     results: &[JobReplies],

@@ -1,7 +1,8 @@
 //! `FUNCTION`, and the lookup of the function that `FCALL` names. Error texts are those of Redis 7.0.
 //!
-//! The node that receives an `FCALL` finds its library, and from then on the call is a script that is identified by its
-//! code. A node to which it is forwarded therefore needs no libraries, and cannot run an outdated one.
+//! The node that receives an `FCALL` finds its library, and from then on the call is a script that is
+//! identified by its code. A node to which it is forwarded therefore needs no libraries, and cannot run an
+//! outdated one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,7 +64,8 @@ enum Change {
     Flush,
 }
 
-/// The libraries as a batch of calls or a transaction sees them. They are read once, when they are first needed.
+/// The libraries as a batch of calls or a transaction sees them. They are read once, when they are first
+/// needed.
 #[derive(Default)]
 pub(super) struct LibraryView(Option<Result<Arc<Libraries>, Value>>);
 
@@ -80,7 +82,8 @@ impl LibraryView {
         self.0.insert(read).as_mut().map_err(|error| error.clone())
     }
 
-    /// Returns the script and the function for an `FCALL`, and whether the function declares that it only reads.
+    /// Returns the script and the function for an `FCALL`, and whether the function declares that it only
+    /// reads.
     pub(super) async fn resolve(
         &mut self,
         call: &Call<'_>,
@@ -102,8 +105,8 @@ impl LibraryView {
         Ok((script, CalledFunction::of(function), lua::only_reads(function)))
     }
 
-    /// Applies a `FUNCTION` command of a transaction to this view only. The command itself runs after the commit, and reports
-    /// its errors then, but a later `FCALL` must already see its effect.
+    /// Applies a `FUNCTION` command of a transaction to this view only. The command itself runs after the
+    /// commit, and reports its errors then, but a later `FCALL` must already see its effect.
     pub(super) async fn preview(&mut self, call: &Call<'_>, namespace: NamespaceId, arguments: &[Bytes]) {
         let Ok(()) = check_ownership(call, namespace) else { return };
         let Ok(Some(change)) = Change::parse(call, arguments).await else { return };
@@ -120,8 +123,8 @@ fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     if owner_of(namespace) == DEFAULT_NAMESPACE { Ok(()) } else { check_ownership(call, namespace) }
 }
 
-/// Refuses a change of libraries unless the user holds every namespace that calls them. A function runs with the
-/// permissions of its caller.
+/// Refuses a change of libraries unless the user holds every namespace that calls them. A function runs with
+/// the permissions of its caller.
 fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     let is_held =
         |own: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && own.contains(&namespace);
@@ -133,8 +136,8 @@ fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value>
     ))
 }
 
-/// Returns whether the client sends each change to every master, as clients of Redis Cluster do. The first master changes the
-/// libraries of all, so the others must accept a change that is already in effect.
+/// Returns whether the client sends each change to every master, as clients of Redis Cluster do. The first
+/// master changes the libraries of all, so the others must accept a change that is already in effect.
 fn is_sent_to_all_masters(call: &Call<'_>) -> bool {
     call.session.listener_kind == ListenerKind::Cluster
 }
@@ -181,7 +184,8 @@ async fn read(call: &Call<'_>) -> Result<Arc<Libraries>, Value> {
 }
 
 impl Change {
-    /// Parses a subcommand and compiles its libraries. Returns `None` if the arguments are not those of a change.
+    /// Parses a subcommand and compiles its libraries. Returns `None` if the arguments are not those of a
+    /// change.
     async fn parse(call: &Call<'_>, arguments: &[Bytes]) -> Result<Option<Self>, Value> {
         let deadline = Instant::now() + call.node.request_timeout();
         Ok(Some(match arguments {
@@ -233,8 +237,8 @@ impl Change {
         }))
     }
 
-    /// Changes `all`, which the caller must discard after an error. With `may_repeat`, a change that is already in effect
-    /// succeeds.
+    /// Changes `all`, which the caller must discard after an error. With `may_repeat`, a change that is
+    /// already in effect succeeds.
     fn apply(&self, all: &mut Libraries, namespace: NamespaceId, may_repeat: bool) -> Result<(), Value> {
         let (added, policy, quote) = match self {
             Self::Load(library, policy) => (std::slice::from_ref(library), *policy, "'"),

@@ -6,8 +6,8 @@
 //! Scripts with the same first key are queued and committed in batches, so that a hot key does not cause
 //! repeated conflicts.
 //!
-//! A script takes effect atomically, and once even if the leader fails. A script that raises an error changes nothing. One that
-//! returns an error as its reply keeps its writes.
+//! A script takes effect atomically, and once even if the leader fails. A script that raises an error changes
+//! nothing. One that returns an error as its reply keeps its writes.
 
 pub(crate) mod commands;
 mod execute;

@@ -77,8 +77,8 @@ pub(super) struct Savepoint {
     messages: usize,
 }
 
-/// The read set and buffered writes of one attempt of a script or transaction. It is large and changes owners often, so
-/// it is always boxed.
+/// The read set and buffered writes of one attempt of a script or transaction. It is large and changes owners
+/// often, so it is always boxed.
 pub(super) struct Overlay {
     node: ClusterNode,
     runtime: Handle,
@@ -105,7 +105,8 @@ pub(super) struct Overlay {
     expiry_lock: Option<ExpiryLock>,
     /// Whether a key in the read set is a large collection.
     has_large_collections: bool,
-    /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's memory.
+    /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's
+    /// memory.
     shared_bytes: u64,
     /// Counts the collections that were fetched from other nodes towards this node's memory.
     fetch_charges: Vec<MemoryCharge>,
@@ -237,7 +238,8 @@ impl Overlay {
         self.read_set.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Returns the hashes in the read set whose fields expire, and whose elements this node can read while they are locked.
+    /// Returns the hashes in the read set whose fields expire, and whose elements this node can read while
+    /// they are locked.
     pub(super) fn expiring_hashes(&self) -> Vec<Key> {
         let is_readable = |key: &&Key| {
             let is_small = |entry: Entry| entry.len <= SMALL_COLLECTION_BYTES_MAX as u64;
@@ -392,8 +394,8 @@ impl Overlay {
         }
         let bytes_before = self.scratch.bytes();
         let reply = self.scratch.run(command);
-        // A short command such as `SETRANGE` can create a large value. The decoded value of a `RESTORE` is kept for the
-        // commit even if it replaces one of the same size.
+        // A short command such as `SETRANGE` can create a large value. The decoded value of a `RESTORE` is
+        // kept for the commit even if it replaces one of the same size.
         let mut growth = self.scratch.bytes().saturating_sub(bytes_before) as usize;
         if let Command::Set(_) = command {
             growth = growth.max(command.bytes());
@@ -634,8 +636,9 @@ impl Overlay {
 
     /// Returns whether all conditions were true at one time, without locking their keys.
     ///
-    /// The groups are queried at different times, which suffices only for conditions that were true before. That of a write
-    /// intent becomes true later, so one group could confirm it after another has confirmed the state before its commit.
+    /// The groups are queried at different times, which suffices only for conditions that were true before.
+    /// That of a write intent becomes true later, so one group could confirm it after another has confirmed
+    /// the state before its commit.
     fn validate(
         &self,
         watched: &[(Key, Condition)],
@@ -659,8 +662,8 @@ impl Overlay {
     }
 
     /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
-    /// hold. Returns `false` on a conflict. Staging large values extends the deadline, but the commit does not begin
-    /// after `commit_by`.
+    /// hold. Returns `false` on a conflict. Staging large values extends the deadline, but the commit does
+    /// not begin after `commit_by`.
     ///
     /// # Errors
     /// Fails like any write.

@@ -1,7 +1,8 @@
 //! The queues of the script scheduler. A job waits behind the running batch with the same first key.
 //!
-//! A job whose keys span groups also waits behind a running batch with which it shares another key. Separately, they
-//! would conflict, and then take turns at a whole cross-group commit each. In one queue they share the next commit.
+//! A job whose keys span groups also waits behind a running batch with which it shares another key.
+//! Separately, they would conflict, and then take turns at a whole cross-group commit each. In one queue they
+//! share the next commit.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,8 +12,8 @@ use quorate_base::key::Key;
 
 use crate::limits::{SCRIPT_BATCH_MAX, SCRIPTS_WAITING_MAX};
 
-/// A key of a cross-group job, with the group of the job's first key. Jobs that were forwarded to different groups
-/// cannot share a commit.
+/// A key of a cross-group job, with the group of the job's first key. Jobs that were forwarded to different
+/// groups cannot share a commit.
 pub(super) type SharedKey = (GroupId, Key);
 
 /// A job with the properties that select its queue and its batch.

@@ -54,7 +54,8 @@ pub(super) enum StepWork {
     Ready(Value),
     Data(&'static DataCommand, Vec<Bytes>),
     Script(ScriptCall),
-    /// A `PUBLISH` or `SPUBLISH` in `MULTI`. Until the message is delivered, its reply is the index of the message.
+    /// A `PUBLISH` or `SPUBLISH` in `MULTI`. Until the message is delivered, its reply is the index of the
+    /// message.
     Publish(Message),
 }
 
@@ -80,12 +81,13 @@ struct QueuedJob {
     reply_tx: oneshot::Sender<JobReplies>,
 }
 
-/// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins, because a
-/// failed commit costs several round trips.
+/// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins,
+/// because a failed commit costs several round trips.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Contention {
     None,
-    /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait again.
+    /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait
+    /// again.
     Conflicted,
 }
 
@@ -208,11 +210,11 @@ impl ScriptScheduler {
         reply_rx.await.unwrap_or_else(|_| Err(lost()))
     }
 
-    /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each command
-    /// is retried separately, with a new request timeout.
+    /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each
+    /// command is retried separately, with a new request timeout.
     ///
-    /// Returns the replies of the first commands, at least one. If these replies are large, the remaining commands are
-    /// not executed, and the caller submits them again.
+    /// Returns the replies of the first commands, at least one. If these replies are large, the remaining
+    /// commands are not executed, and the caller submits them again.
     pub(super) async fn run_each(self: &Arc<Self>, node: &ClusterNode, job: ScriptJob) -> Vec<Value> {
         let job = Arc::new(job);
         let error = match self.run(node, job.clone()).await {
@@ -301,8 +303,8 @@ impl ScriptScheduler {
         }
     }
 
-    /// Commits the jobs and then delivers their messages. Delivery waits for other writers of the same keys, so it
-    /// must not begin while the jobs still block them.
+    /// Commits the jobs and then delivers their messages. Delivery waits for other writers of the same keys,
+    /// so it must not begin while the jobs still block them.
     async fn execute_and_publish(
         &self,
         node: &ClusterNode,
@@ -404,8 +406,8 @@ impl OptimisticWork for ScriptBatch<'_> {
             overlay.lock_expiry(&self.expiring_hashes, latches).await?;
         }
         overlay.load(std::mem::take(&mut self.keys)).await?;
-        // Jobs that cannot write need only a snapshot, so they release the latches before they run. A script that
-        // follows changing data to other keys each time never has a snapshot of them all.
+        // Jobs that cannot write need only a snapshot, so they release the latches before they run. A script
+        // that follows changing data to other keys each time never has a snapshot of them all.
         if is_read_only && self.runs < READ_ONLY_RUNS_MAX {
             if let Some(_latches) = optimistic.latches.take() {
                 overlay.fetch_omitted().await?;
@@ -428,8 +430,8 @@ impl OptimisticWork for ScriptBatch<'_> {
         let executed = scheduler
             .on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
         let ((mut overlay, results), thread) = executed.await?;
-        // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
-        // earlier results may need those keys.
+        // While the result waits for memory, its thread builds no other. With latches it must not wait,
+        // because the earlier results may need those keys.
         let mut _memory = None;
         if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && optimistic.latches.is_none() {
             let reserved = timeout_at(run_by, scheduler.results.acquire_many(owner, overlay.written_bytes()));
@@ -520,8 +522,8 @@ impl ScriptJob {
         self.steps.iter().flat_map(|step| &step.keys)
     }
 
-    /// Returns how many keys the job may access. The keys that its commands name are limited by the size of the request
-    /// alone, as they are when the commands go directly to the log.
+    /// Returns how many keys the job may access. The keys that its commands name are limited by the size of
+    /// the request alone, as they are when the commands go directly to the log.
     fn keys_max(&self) -> usize {
         let commands = self.steps.iter().filter(|step| matches!(step.work, StepWork::Data(..)));
         SCRIPT_KEYS_MAX + commands.map(|step| step.keys.len()).sum::<usize>()

@@ -60,7 +60,8 @@ pub(super) enum WorkerError {
 }
 
 impl WorkerPool {
-    /// Runs work on a thread. Also returns the owner's share of that thread, which the caller may keep for a while.
+    /// Runs work on a thread. Also returns the owner's share of that thread, which the caller may keep for a
+    /// while.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         owner: Owner,
@@ -76,7 +77,8 @@ impl WorkerPool {
                 }
             });
             if blocking::runs_inline() {
-                // A simulation has one thread, so its scripts cannot wait for a key that they have not declared.
+                // A simulation has one thread, so its scripts cannot wait for a key that they have not
+                // declared.
                 blocking::spawn(work);
             } else {
                 self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;

@@ -122,7 +122,8 @@ async fn set_user(call: &mut Call<'_>, name: &[u8], rules: &[Bytes]) -> Result<(
     Ok(())
 }
 
-/// `CONFIG SET requirepass`: makes this the only password of the user `default`. An empty one removes the need for any.
+/// `CONFIG SET requirepass`: makes this the only password of the user `default`. An empty one removes the
+/// need for any.
 pub(super) async fn set_default_password(call: &mut Call<'_>, password: &[u8]) -> Result<(), Value> {
     let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
     set_user(call, DEFAULT_USER.as_bytes(), &[Bytes::from_static(b"resetpass"), rule.into()]).await
@@ -134,8 +135,8 @@ fn enforce(call: &mut Call<'_>) {
     refresh_clients(call.shared);
 }
 
-/// Applies the current users to the connections that send no commands: closes those of deleted users, and those with a
-/// subscription that is no longer allowed.
+/// Applies the current users to the connections that send no commands: closes those of deleted users, and
+/// those with a subscription that is no longer allowed.
 pub(crate) fn refresh_clients(shared: &RespShared) {
     let Some(node) = shared.node() else { return };
     for clients in [&shared.standalone, &shared.cluster] {

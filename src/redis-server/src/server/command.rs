@@ -108,7 +108,8 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
         ("since", Value::text(spec.since)),
         ("group", Value::text(spec.group)),
         ("complexity", Value::text(spec.complexity)),
-        // Jedis 4 reads the fields by position and requires a fifth. No command has changed in a release of Quorate.
+        // Jedis 4 reads the fields by position and requires a fifth. No command has changed in a release of
+        // Quorate.
         ("history", Value::Set(Vec::new())),
     ];
     // `redis-cli` prints `(null)` for a command without this field.
@@ -119,7 +120,8 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
     (Value::text(spec.name), map(fields))
 }
 
-/// Describes the arguments as far as the arity and the key positions tell, such as `key arg [arg ...]` for `SET`.
+/// Describes the arguments as far as the arity and the key positions tell, such as `key arg [arg ...]` for
+/// `SET`.
 fn argument_outline(spec: &Spec) -> Value {
     if !spec.subcommands.is_empty() {
         return Value::Array(Vec::new());

@@ -1,9 +1,9 @@
 //! `CONFIG`: settings under their Redis names.
 //!
-//! The settings of the slow log and the ACL log, `acl-pubsub-default`, the latency threshold and the size of the
-//! tracking table can be changed at runtime, for this node only.
-//! The limits on memory and connections, the eviction policy, keyspace events and the password change for the whole cluster, and persist.
-//! All other settings are read-only and come from startup options.
+//! The settings of the slow log and the ACL log, `acl-pubsub-default`, the latency threshold and the size of
+//! the tracking table can be changed at runtime, for this node only. The limits on memory and connections,
+//! the eviction policy, keyspace events and the password change for the whole cluster, and persist. All other
+//! settings are read-only and come from startup options.
 
 use std::time::Duration;
 
@@ -123,8 +123,8 @@ fn table(call: &Call<'_>) -> SettingTable {
 }
 
 fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
-    // redis_exporter sends `CONFIG GET *`, and then exports two series for each of the more than 1,000 databases,
-    // even if it is empty. Without the setting it does so for 16, and for any other that has keys.
+    // redis_exporter sends `CONFIG GET *`, and then exports two series for each of the more than 1,000
+    // databases, even if it is empty. Without the setting it does so for 16, and for any other that has keys.
     let hides_databases = patterns.iter().all(|pattern| pattern == "*");
     let patterns: Vec<Glob> =
         patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();

@@ -27,7 +27,8 @@ pub(crate) fn ping(arguments: &[Bytes]) -> Value {
     }
 }
 
-/// Returns whether the node is of no use to this connection. Subscriptions and local reads work without a majority.
+/// Returns whether the node is of no use to this connection. Subscriptions and local reads work without a
+/// majority.
 pub(super) fn is_unavailable(call: &Call<'_>) -> bool {
     call.node.is_unavailable()
         && !call.session.is_subscribed()

@@ -1,5 +1,5 @@
-//! `INFO` and `ROLE`: server information and statistics, with the sections and field names that Redis clients expect.
-//! Fields that do not apply are omitted.
+//! `INFO` and `ROLE`: server information and statistics, with the sections and field names that Redis clients
+//! expect. Fields that do not apply are omitted.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
@@ -170,8 +170,9 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     lines
 }
 
-/// `loading` agrees with `PING`. The `rdb` fields describe snapshots, and the `aof` fields the log, which has every write. An
-/// I/O error stops the node, so a full disk is the only failure of the log that it can report.
+/// `loading` agrees with `PING`. The `rdb` fields describe snapshots, and the `aof` fields the log, which has
+/// every write. An I/O error stops the node, so a full disk is the only failure of the log that it can
+/// report.
 fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
     let saves = call.node.storage().save_status();
     let status = |has_failed| if has_failed { "err" } else { "ok" };

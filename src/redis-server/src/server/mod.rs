@@ -111,8 +111,8 @@ fn number(arg: &Bytes) -> Option<i64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// Returns the error for a call that matches no form of a subcommand: the arity error if the command table has the
-/// subcommand.
+/// Returns the error for a call that matches no form of a subcommand: the arity error if the command table
+/// has the subcommand.
 pub(crate) fn subcommand_error(command: &str, subcommand: &[u8]) -> Value {
     match command_table::find(command.as_bytes()).and_then(|entry| entry.spec.subcommand(subcommand)) {
         Some(spec) => Value::err(format_args!("wrong number of arguments for '{}' command", spec.name)),

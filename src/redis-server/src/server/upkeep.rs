@@ -1,5 +1,5 @@
-//! The commands with which operators and their tools look after a server: `SAVE`, `BGSAVE`, `LASTSAVE`, `SHUTDOWN` and
-//! `MODULE`. Each concerns only the node that receives it.
+//! The commands with which operators and their tools look after a server: `SAVE`, `BGSAVE`, `LASTSAVE`,
+//! `SHUTDOWN` and `MODULE`. Each concerns only the node that receives it.
 
 use bytes::Bytes;
 use quorate_commands::commands::args::{is_keyword, syntax_error};
@@ -27,7 +27,8 @@ fn start_save(call: &Call<'_>) -> Result<impl Future<Output = Result<(), SaveErr
         .start_save(dump.map(|(write, name)| write(call.node.clone(), config.data_dir.join(name))))
 }
 
-/// `BGSAVE [SCHEDULE]`. In Redis, the option defers the save until the log has been rewritten. Here nothing defers it.
+/// `BGSAVE [SCHEDULE]`. In Redis, the option defers the save until the log has been rewritten. Here nothing
+/// defers it.
 pub(super) fn bgsave(call: &Call<'_>) -> Value {
     match call.arguments {
         [] => {}
@@ -41,8 +42,9 @@ pub(super) fn lastsave(call: &Call<'_>) -> Value {
     Value::count(call.node.storage().save_status().saved_ms / 1000)
 }
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, only a failure has a reply. Otherwise the connection stays
-/// blocked until the node closes it, so that the client does not continue while the node still serves.
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, only a failure has a reply. Otherwise the
+/// connection stays blocked until the node closes it, so that the client does not continue while the node
+/// still serves.
 pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
     // `CLIENT UNBLOCK` has ended the wait, but the shutdown continues.
     if call.session.blocked.take().is_some() {

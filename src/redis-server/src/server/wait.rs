@@ -32,8 +32,8 @@ impl WaitOptions {
     }
 }
 
-/// Attempts `WAIT replicas timeout`. Returns `None` if the connection is now blocked. The command is attempted again when
-/// enough followers have the writes, or the wait ends for another reason.
+/// Attempts `WAIT replicas timeout`. Returns `None` if the connection is now blocked. The command is
+/// attempted again when enough followers have the writes, or the wait ends for another reason.
 pub(crate) async fn attempt(call: &mut Call<'_>) -> Option<Value> {
     if let Some(blocked) = call.session.blocked.take() {
         return Some(blocked.reply_to_wait());
@@ -63,14 +63,16 @@ async fn count_followers(call: &mut Call<'_>) -> Result<(WaitOptions, FollowerCo
         return Err(Value::Int(0));
     }
     let written = call.session.written_groups;
-    // Even a very short timeout waits for this first count, which would otherwise miss followers that have the writes.
+    // Even a very short timeout waits for this first count, which would otherwise miss followers that have
+    // the writes.
     let count = call.node.count_followers(|group| written.may_contain(group)).await;
     Ok((options, count))
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: returns how many replicas are known to have synced every write of the
-/// connection. The first number stands for one member of the majority, and the second for the others. In the weaker
-/// replication modes, waiting would not help: a write may have been lost since it was acknowledged.
+/// `WAITAOF numlocal numreplicas timeout`: returns how many replicas are known to have synced every write of
+/// the connection. The first number stands for one member of the majority, and the second for the others. In
+/// the weaker replication modes, waiting would not help: a write may have been lost since it was
+/// acknowledged.
 pub(super) fn wait_aof(call: &Call<'_>) -> Value {
     let [local, replicas, timeout] = call.arguments else { return Value::err("syntax error") };
     match (number(local), number(replicas), number(timeout)) {

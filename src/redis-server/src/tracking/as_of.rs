@@ -5,8 +5,8 @@ use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, Revision};
 
 /// The place of a reply or a change in the history of a key. The default is before every change.
 ///
-/// A read outside the log knows its revision. A command in the log knows only the key's version, because a cross-group
-/// transaction replies before its writes get a revision. Each is compared only with its own kind.
+/// A read outside the log knows its revision. A command in the log knows only the key's version, because a
+/// cross-group transaction replies before its writes get a revision. Each is compared only with its own kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AsOf {
     revision: Revision,

@@ -209,7 +209,8 @@ impl Tracker {
         key.len() <= KEY_BYTES_MAX && (has_prefix || state.keys.get(key, client_id).is_some())
     }
 
-    /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that failed.
+    /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that
+    /// failed.
     pub(crate) async fn catch_up(&self, node: &ClusterNode, group: GroupId, deadline: Instant) -> bool {
         let mut groups = vec![group];
         while let Some(group) = groups.pop() {
@@ -371,8 +372,8 @@ impl TrackerState {
         });
     }
 
-    /// Invalidates the whole cache of the clients that have an older version of a key in these slots, or use broadcast
-    /// mode. Clients that may read nothing in `namespace` are not affected.
+    /// Invalidates the whole cache of the clients that have an older version of a key in these slots, or use
+    /// broadcast mode. Clients that may read nothing in `namespace` are not affected.
     fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, as_of: AsOf) {
         let mut notified: BTreeSet<u64> = BTreeSet::new();
         let may_read =

@@ -140,8 +140,8 @@ impl Tracking {
         }
     }
 
-    /// Records the cached keys that a command may change. Every argument counts as a key, because the key positions of a
-    /// command omit destinations such as that of `SORT … STORE`.
+    /// Records the cached keys that a command may change. Every argument counts as a key, because the key
+    /// positions of a command omit destinations such as that of `SORT … STORE`.
     fn record_writes(&mut self, entry: &CommandEntry, frame: &Frame) {
         let names_its_keys = match entry.kind {
             _ if entry.spec.has(Property::WritesAnyKey) => false,
@@ -160,7 +160,8 @@ impl Tracking {
         }
     }
 
-    /// Returns the groups in which the run may have changed cached keys, or `None` if it has no writes to report.
+    /// Returns the groups in which the run may have changed cached keys, or `None` if it has no writes to
+    /// report.
     pub(crate) fn written_groups(&mut self, node: &ClusterNode) -> Option<BTreeSet<GroupId>> {
         match std::mem::take(&mut self.written) {
             WrittenKeys::None => None,

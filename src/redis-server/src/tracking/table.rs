@@ -1,4 +1,5 @@
-//! The table of the keys that clients have cached. Its memory counts towards the node's limit for client memory.
+//! The table of the keys that clients have cached. Its memory counts towards the node's limit for client
+//! memory.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};

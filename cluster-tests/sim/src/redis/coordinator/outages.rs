@@ -74,8 +74,8 @@ pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     Ok(())
 }
 
-/// Regression test: rounds lost their place in the queues of busy keys twice before they committed. After the crash,
-/// the other nodes also left the interim coordinator while its round was waiting.
+/// Regression test: rounds lost their place in the queues of busy keys twice before they committed. After the
+/// crash, the other nodes also left the interim coordinator while its round was waiting.
 pub(super) fn contended_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
     let mut others = bench.nodes();

@@ -1,5 +1,5 @@
-//! Every state that accepted commands produce survives a snapshot, a backup and a restore. The commands include `RESTORE` and
-//! imports of mutated payloads, and the edge values of stream IDs and counters.
+//! Every state that accepted commands produce survives a snapshot, a backup and a restore. The commands
+//! include `RESTORE` and imports of mutated payloads, and the edge values of stream IDs and counters.
 
 use proptest::sample::{Index, select};
 use quorate_base::codec::Decoder;
@@ -16,8 +16,8 @@ use crate::snapshot::{ChunkWriter, read_all};
 
 const WALL_MS: u64 = 1_000_000;
 
-/// Commands by key. `I` is replaced by a stream ID, `N` by a number, `S` by a score and `W` by a name. `T` is the
-/// time or seed that the node appends.
+/// Commands by key. `I` is replaced by a stream ID, `N` by a number, `S` by a score and `W` by a name. `T` is
+/// the time or seed that the node appends.
 const TEMPLATES: &[(&str, &str)] = &[
     ("stream", "xadd I W W T"),
     ("stream", "xadd * W W T"),

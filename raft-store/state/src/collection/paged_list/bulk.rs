@@ -1,7 +1,7 @@
 //! Operations on many items of a [`PagedList`], which read or rewrite each page at most once.
 //!
-//! Their results depend only on the items, not on the page layout. Pages that they do not change stay shared with
-//! clones.
+//! Their results depend only on the items, not on the page layout. Pages that they do not change stay shared
+//! with clones.
 
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ impl PagedList {
         })
     }
 
-    /// Returns what `search` returns for each target. The targets must ascend, and so must `key_of` along the list.
+    /// Returns what `search` returns for each target. The targets must ascend, and so must `key_of` along the
+    /// list.
     pub(crate) fn search_all<'a, K: Ord>(
         &'a self,
         targets: &[K],
@@ -62,8 +63,8 @@ impl PagedList {
         results
     }
 
-    /// Removes the items at `removed`, and inserts each item of `added` before its index. All indexes refer to the list
-    /// before the call. Both slices must ascend, and no index may be removed twice.
+    /// Removes the items at `removed`, and inserts each item of `added` before its index. All indexes refer
+    /// to the list before the call. Both slices must ascend, and no index may be removed twice.
     pub(crate) fn edit(&mut self, removed: &[usize], added: &[(usize, Vec<u8>)]) {
         if removed.len() + added.len() < BULK_CHANGES_MIN {
             return self.edit_each(removed, added);

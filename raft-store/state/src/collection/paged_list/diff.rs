@@ -1,5 +1,6 @@
-//! Finds the differences between two clones of a list by comparing the addresses of their pages, and then the items
-//! of the pages that differ. Random writes soon touch every page, so resending pages might never catch up with them.
+//! Finds the differences between two clones of a list by comparing the addresses of their pages, and then the
+//! items of the pages that differ. Random writes soon touch every page, so resending pages might never catch
+//! up with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,16 +15,16 @@ use super::PagedList;
 pub(crate) struct ListChange {
     /// The number of items that are replaced.
     pub(crate) removed: usize,
-    /// The number of items that follow them. Counting from the end keeps the position valid while earlier changes
-    /// are applied.
+    /// The number of items that follow them. Counting from the end keeps the position valid while earlier
+    /// changes are applied.
     pub(crate) following: usize,
     /// The indexes in the new list of the items that take their place.
     pub(crate) added: Range<usize>,
 }
 
 impl PagedList {
-    /// Returns the changes that turn `old` into this list, from first to last. The result is correct for any two
-    /// lists, and small if they share most pages. It depends on the page layout.
+    /// Returns the changes that turn `old` into this list, from first to last. The result is correct for any
+    /// two lists, and small if they share most pages. It depends on the page layout.
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<ListChange> {
         let mut changes = Vec::new();
         // The ends of the last block that both lists share.
@@ -87,7 +88,8 @@ impl PagedList {
         ends(self).into_iter().zip(ends(other)).any(|(own, theirs)| own == theirs)
     }
 
-    /// Returns the address and the items of each run that is shared with `other`, and of each page of the other runs.
+    /// Returns the address and the items of each run that is shared with `other`, and of each page of the
+    /// other runs.
     fn blocks(&self, other: &Self) -> Vec<(usize, Range<usize>)> {
         let shared: BTreeSet<usize> = other.runs.iter().map(|run| Arc::as_ptr(&run.pages).addr()).collect();
         let mut blocks = Vec::new();
@@ -110,7 +112,8 @@ impl PagedList {
     }
 }
 
-/// Returns how many items of each side precede the nearest item that both have, or their lengths if there is none.
+/// Returns how many items of each side precede the nearest item that both have, or their lengths if there is
+/// none.
 fn distances_to_match<'a>(mut sides: [impl Iterator<Item = &'a [u8]>; 2]) -> [usize; 2] {
     let mut seen: [BTreeMap<&[u8], usize>; 2] = Default::default();
     let mut counts = [0; 2];

@@ -1,4 +1,5 @@
-//! `XDELEX` and `XACKDEL`: delete stream entries, and control what happens to their references in consumer groups.
+//! `XDELEX` and `XACKDEL`: delete stream entries, and control what happens to their references in consumer
+//! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +81,8 @@ fn xackdel(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudg
     delete(stream, Some(&name[..]), options, budget)
 }
 
-/// Deletes entries. With a `group_name`, it acknowledges them first, and ignores those that are not pending there.
+/// Deletes entries. With a `group_name`, it acknowledges them first, and ignores those that are not pending
+/// there.
 fn delete(
     stream: &mut EntryStream,
     group_name: Option<&[u8]>,
@@ -135,8 +137,8 @@ struct Effects {
     kept: BTreeSet<StreamId>,
 }
 
-/// Finds the references to `ids` in all groups except the one that acknowledges them. Each lookup is charged like an
-/// element of the reply, which limits the work on a stream with many groups.
+/// Finds the references to `ids` in all groups except the one that acknowledges them. Each lookup is charged
+/// like an element of the reply, which limits the work on a stream with many groups.
 fn effects(
     stream: &EntryStream,
     ids: &BTreeSet<StreamId>,

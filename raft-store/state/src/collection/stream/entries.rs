@@ -92,7 +92,8 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         stream.add(id, fields);
         options.trim(stream, budget)?;
     } else {
-        // The other policies may exceed the budget, and the entry must not stay in that case. The clone shares its pages.
+        // The other policies may exceed the budget, and the entry must not stay in that case. The clone
+        // shares its pages.
         let mut changed = stream.clone();
         changed.add(id, fields);
         options.trim(&mut changed, budget)?;
@@ -161,7 +162,8 @@ enum TrimStrategy {
 }
 
 impl TrimOptions {
-    /// Parses options in any order, up to the first argument that is not one. Returns the remaining arguments too.
+    /// Parses options in any order, up to the first argument that is not one. Returns the remaining arguments
+    /// too.
     fn parse(mut rest: &[Bytes], is_xadd: bool) -> Result<(Self, &[Bytes]), Rejection> {
         let mut options = Self::default();
         loop {

@@ -1,7 +1,7 @@
 //! The consumer groups of a stream, stored as four sorted tables that all groups share.
 //!
-//! A stream therefore consists of a fixed number of lists, and cloning, measuring or comparing it takes constant
-//! time however many groups it has. Counts are differences of two indexes.
+//! A stream therefore consists of a fixed number of lists, and cloning, measuring or comparing it takes
+//! constant time however many groups it has. Counts are differences of two indexes.
 //!
 //! ```text
 //! table       row                                              order
@@ -23,8 +23,8 @@ const NUMBER_BYTES: usize = size_of::<u64>();
 /// The bytes that a pending entry takes, besides two copies of its consumer's name.
 pub(crate) const PENDING_HEAD_BYTES: usize = Table::Pending.head_bytes() + Table::Owners.head_bytes();
 
-/// Identifies a group in the tables. It is a hash of the name, so that equal streams are stored alike whatever their
-/// history. A stream refuses a second group with the same hash.
+/// Identifies a group in the tables. It is a hash of the name, so that equal streams are stored alike
+/// whatever their history. A stream refuses a second group with the same hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupId(u64);
 
@@ -207,8 +207,8 @@ impl GroupTables {
         }
     }
 
-    /// Updates a consumer's times, creating the consumer if needed. Without an active time, it keeps the one that it has.
-    /// Returns whether it is new.
+    /// Updates a consumer's times, creating the consumer if needed. Without an active time, it keeps the one
+    /// that it has. Returns whether it is new.
     pub(crate) fn touch_consumer(&mut self, group: GroupId, consumer: &[u8], times: ConsumerTimes) -> bool {
         let found = self.find(Table::Consumers, (group, consumer, StreamId::ZERO));
         let active_ms = times.active_ms.or_else(|| ConsumerTimes::from_row(found.ok()?.1).active_ms);
@@ -235,8 +235,8 @@ impl GroupTables {
         pending.len()
     }
 
-    /// Adds, replaces and removes pending entries. The caller creates their consumers. Returns how many of the IDs were
-    /// pending before.
+    /// Adds, replaces and removes pending entries. The caller creates their consumers. Returns how many of
+    /// the IDs were pending before.
     pub(crate) fn change_pending(&mut self, group: GroupId, changes: &PendingChanges<'_>) -> usize {
         let mut removed = Vec::new();
         let mut added = Vec::new();

@@ -33,7 +33,8 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
 pub const NO_GROUP: &str = "NOGROUP No such key or consumer group";
-/// The bytes that a pending entry is charged in a reply, besides the name of its consumer: an id and two integers.
+/// The bytes that a pending entry is charged in a reply, besides the name of its consumer: an id and two
+/// integers.
 pub(crate) const PENDING_REPLY_BYTES: usize = 64;
 /// The largest `COUNT` of `XAUTOCLAIM`.
 const CLAIMED_MAX: usize = usize::MAX >> 5;
@@ -201,8 +202,8 @@ fn xidle(stream: &EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> Comm
     Ok(CollectionReply::flag(reads_new && first >= stream.len()))
 }
 
-/// Delivers up to `count` pending entries from `start` on to their consumer again. That counts as a delivery, unless the
-/// entry has been deleted.
+/// Delivers up to `count` pending entries from `start` on to their consumer again. That counts as a delivery,
+/// unless the entry has been deleted.
 fn redeliver(
     stream: &mut EntryStream,
     name: &[u8],
@@ -318,7 +319,8 @@ fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudge
     Ok(CollectionReply::List(claimed))
 }
 
-/// The changes of one `XCLAIM` or `XAUTOCLAIM`. They are collected first, because a rejected command must change nothing.
+/// The changes of one `XCLAIM` or `XAUTOCLAIM`. They are collected first, because a rejected command must
+/// change nothing.
 struct Claims<'a> {
     consumer: &'a [u8],
     now_ms: u64,
@@ -328,8 +330,8 @@ struct Claims<'a> {
 }
 
 impl Claims<'_> {
-    /// Transfers a pending entry to the consumer if it has been idle long enough. A deleted entry is removed from
-    /// the pending list.
+    /// Transfers a pending entry to the consumer if it has been idle long enough. A deleted entry is removed
+    /// from the pending list.
     fn claim(
         &mut self,
         stream: &EntryStream,

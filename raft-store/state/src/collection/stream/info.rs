@@ -18,7 +18,8 @@ pub(crate) const COMMANDS: &[CollectionCommand] =
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const INFO_ENTRIES: usize = 10;
 
-/// The entries in a node of Redis's radix tree. Reporting pages instead would make the reply differ between replicas.
+/// The entries in a node of Redis's radix tree. Reporting pages instead would make the reply differ between
+/// replicas.
 const NODE_ENTRIES: usize = 100;
 
 /// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.

@@ -88,8 +88,8 @@ pub struct EntryStream {
     pub(crate) max_deleted_id: StreamId,
     pub(crate) entries_added: u64,
     pub(crate) groups: GroupTables,
-    /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists without
-    /// elements, so its contents cannot show that. Never true for a stored stream.
+    /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists
+    /// without elements, so its contents cannot show that. Never true for a stored stream.
     pub(super) is_absent: bool,
 }
 

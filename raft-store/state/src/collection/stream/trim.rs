@@ -1,7 +1,8 @@
-//! Removes the oldest entries of a stream for `XTRIM` and `XADD`, with a policy for their references in consumer groups.
+//! Removes the oldest entries of a stream for `XTRIM` and `XADD`, with a policy for their references in
+//! consumer groups.
 //!
-//! Each group and each pending entry that is visited is charged like an element of the reply, which limits the work. All
-//! charges come before the first change, because a rejected command must change nothing.
+//! Each group and each pending entry that is visited is charged like an element of the reply, which limits
+//! the work. All charges come before the first change, because a rejected command must change nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -38,8 +39,8 @@ pub(super) fn trim(
     Ok(count)
 }
 
-/// Like [`trim`], but skips the entries that a group has not read or not acknowledged. As in Redis, later entries are
-/// removed in their place.
+/// Like [`trim`], but skips the entries that a group has not read or not acknowledged. As in Redis, later
+/// entries are removed in their place.
 fn trim_acknowledged(
     stream: &mut EntryStream,
     count: usize,
@@ -70,7 +71,8 @@ fn trim_acknowledged(
     Ok(visited - kept.len())
 }
 
-/// Returns the references to the entries with these indexes: the group in which an entry is pending, its ID and its index.
+/// Returns the references to the entries with these indexes: the group in which an entry is pending, its ID
+/// and its index.
 fn references(
     stream: &EntryStream,
     indexes: Range<usize>,

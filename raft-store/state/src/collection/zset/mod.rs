@@ -93,8 +93,8 @@ impl SortedSet {
         }
     }
 
-    /// Has the same result as [`Self::update`] for each argument in order. `new` receives the arguments for the same
-    /// member in their order.
+    /// Has the same result as [`Self::update`] for each argument in order. `new` receives the arguments for
+    /// the same member in their order.
     pub(super) fn update_all<'a, A>(
         &mut self,
         mut arguments: &'a [A],
@@ -242,7 +242,8 @@ impl SortedSet {
     }
 }
 
-/// Returns the indexes in `scores` of the members with these ranks, which must not be empty. Nothing is hashed or searched.
+/// Returns the indexes in `scores` of the members with these ranks, which must not be empty. Nothing is
+/// hashed or searched.
 fn score_indexes(order: &PagedList, scores: &Dict, ranks: &Range<usize>) -> Vec<usize> {
     let at = |rank| order.get(rank).map(decode_item).unwrap_or_default();
     let removed = at(ranks.start)..=at(ranks.end - 1);

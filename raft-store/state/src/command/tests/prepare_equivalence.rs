@@ -1,5 +1,5 @@
-//! A prepare and a commit are equivalent to applying the commands directly, and a prepare and an abort to applying
-//! nothing, whatever happens in between.
+//! A prepare and a commit are equivalent to applying the commands directly, and a prepare and an abort to
+//! applying nothing, whatever happens in between.
 
 use std::collections::BTreeMap;
 
@@ -208,7 +208,8 @@ impl Twins {
         Ok(())
     }
 
-    /// Checks that the change feed is in order, and that it and `WATCH` notice every read that is out of date.
+    /// Checks that the change feed is in order, and that it and `WATCH` notice every read that is out of
+    /// date.
     fn check_feed(&mut self) -> TestCaseResult {
         let feed = self.prepared.change_feed().take();
         let mut versions = BTreeMap::new();

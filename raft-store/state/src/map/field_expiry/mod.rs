@@ -1,8 +1,8 @@
 //! Expiry of hash fields (`docs/design/time-and-expiry.md`).
 //!
-//! A due field is never hidden. It is removed by a write that gives its key a new version, so one version always has one
-//! content. That happens before every command on the key, and for a limited number of fields after every log entry. A
-//! linearizable read waits until it has happened.
+//! A due field is never hidden. It is removed by a write that gives its key a new version, so one version
+//! always has one content. That happens before every command on the key, and for a limited number of fields
+//! after every log entry. A linearizable read waits until it has happened.
 //!
 //! Fields do not expire while a transaction has locked their key, or while the group does not own its slot.
 
@@ -21,12 +21,13 @@ use super::{EventClass, KeyLocation, KeyRef, KeyView, RecordValue, SlotSet, Slot
 use crate::collection::{Collection, CollectionKind};
 use crate::command::{Command, Content};
 
-/// The earliest field deadline of every unlocked hash that has one. It can be rebuilt, and is not part of a snapshot.
+/// The earliest field deadline of every unlocked hash that has one. It can be rebuilt, and is not part of a
+/// snapshot.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldIndex {
     owned: BTreeSet<(u64, Key)>,
-    /// The hashes in slots that are migrating. A migration sends the changes since a version that it has copied, so
-    /// the destination must not change them.
+    /// The hashes in slots that are migrating. A migration sends the changes since a version that it has
+    /// copied, so the destination must not change them.
     unowned: BTreeSet<(u64, Key)>,
 }
 
@@ -93,8 +94,8 @@ impl FieldIndex {
 }
 
 impl KeyView<'_> {
-    /// Returns the earliest deadline of the fields of a key that are due at `now_ms` or in group time, and that the
-    /// next log entries will remove.
+    /// Returns the earliest deadline of the fields of a key that are due at `now_ms` or in group time, and
+    /// that the next log entries will remove.
     pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.
@@ -113,8 +114,8 @@ impl TtlMap {
         self.expire_fields_within(command, &mut unlimited);
     }
 
-    /// Removes due fields from the keys of a command, and subtracts their number from `budget`. Returns `false` if some
-    /// are left.
+    /// Removes due fields from the keys of a command, and subtracts their number from `budget`. Returns
+    /// `false` if some are left.
     pub(super) fn expire_fields_within(&mut self, command: &Command, budget: &mut usize) -> bool {
         if self.keeps_due_fields || self.keyspace.field_index().first_due(self.time_ms()).is_none() {
             return true;
@@ -130,8 +131,8 @@ impl TtlMap {
         true
     }
 
-    /// Removes a limited number of due fields after `commands` commands were applied, in the order of each hash's
-    /// earliest deadline and then of the keys.
+    /// Removes a limited number of due fields after `commands` commands were applied, in the order of each
+    /// hash's earliest deadline and then of the keys.
     pub(super) fn remove_expired_fields(&mut self, commands: usize) {
         let mut budget = EXPIRED_FIELDS_REMOVED_PER_ENTRY + commands * EXPIRED_FIELDS_REMOVED_PER_COMMAND;
         for _ in 0..EXPIRED_HASHES_PER_ENTRY + commands * EXPIRED_REMOVED_PER_COMMAND {
@@ -141,7 +142,8 @@ impl TtlMap {
         }
     }
 
-    /// Removes up to `max` due fields of an unlocked key. Returns their number, or 0 if the whole key was removed.
+    /// Removes up to `max` due fields of an unlocked key. Returns their number, or 0 if the whole key was
+    /// removed.
     fn expire_fields(&mut self, key: &Key, max: usize) -> usize {
         let at = KeyLocation::of(key);
         let now_ms = self.time_ms();
@@ -180,7 +182,8 @@ impl TtlMap {
             }
             None => remove(&mut after),
         };
-        // The modification time stays, so that a mirror does not take this for a write that outranks those of clients.
+        // The modification time stays, so that a mirror does not take this for a write that outranks those of
+        // clients.
         let stamp = Stamp { version: self.keyspace.next_version(), ..stamp };
         self.keyspace.put(at, &stamp, &Content::Collection(after), RecordValue::NONE, false);
         count

@@ -1,5 +1,5 @@
-//! The source's side of a slot migration: reading the keys, tracking those that change meanwhile, and releasing
-//! the slots.
+//! The source's side of a slot migration: reading the keys, tracking those that change meanwhile, and
+//! releasing the slots.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Sessions: the replies that a group keeps for each sender, so that a leader change cannot lose them.
 //!
-//! This is section 6.3 of the Raft dissertation, with the acknowledgements of RIFL (Lee et al., SOSP 2015). A sender
-//! never repeats a proposal. It asks for the outcome with [`Recover`](crate::command::Recover), in the group that it
-//! sent the proposal to, so sessions stay here when slots migrate.
+//! This is section 6.3 of the Raft dissertation, with the acknowledgements of RIFL (Lee et al., SOSP 2015). A
+//! sender never repeats a proposal. It asks for the outcome with [`Recover`](crate::command::Recover), in the
+//! group that it sent the proposal to, so sessions stay here when slots migrate.
 
 use std::collections::BTreeMap;
 
@@ -91,8 +91,8 @@ impl Session {
 }
 
 impl Sessions {
-    /// Applies a proposal's acknowledgements, and returns whether its commands may be applied. If so, the caller
-    /// must [`store`](Self::store) their replies.
+    /// Applies a proposal's acknowledgements, and returns whether its commands may be applied. If so, the
+    /// caller must [`store`](Self::store) their replies.
     pub(super) fn admit(
         &mut self,
         TaggedProposal { tag, commands, .. }: &TaggedProposal,
@@ -160,8 +160,8 @@ impl Sessions {
         }
     }
 
-    /// Drops the records of senders that have been silent for [`SESSION_TTL_MS`]. The emptied session stays, so that
-    /// an expired proposal is not mistaken for one that never arrived.
+    /// Drops the records of senders that have been silent for [`SESSION_TTL_MS`]. The emptied session stays,
+    /// so that an expired proposal is not mistaken for one that never arrived.
     pub(super) fn expire(&mut self, now_ms: u64) {
         if now_ms < self.next_expiry_ms {
             return;
@@ -181,7 +181,8 @@ impl Sessions {
     /// Returns a sender's session, which is created if necessary, and postpones its expiry.
     fn touch(&mut self, sender: Sender, now_ms: u64) -> &mut Session {
         if !self.all.contains_key(&sender) {
-            // Only one incarnation of a node is alive, but the last messages of earlier ones may still arrive.
+            // Only one incarnation of a node is alive, but the last messages of earlier ones may still
+            // arrive.
             let of_node = self.all.iter().filter(|(other, _)| other.node == sender.node);
             if of_node.clone().count() >= SESSIONS_PER_NODE_MAX
                 && let Some((&oldest, _)) = of_node.min_by_key(|(_, session)| session.active_ms)

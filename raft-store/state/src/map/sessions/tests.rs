@@ -166,7 +166,8 @@ fn restarts_of_a_node_leave_a_limited_number_of_sessions() {
     assert_eq!(recovered(&mut map, 0), reply);
 }
 
-/// Increments the counter on behalf of these proposals, if it meets the condition. Each result is its sequence number.
+/// Increments the counter on behalf of these proposals, if it meets the condition. Each result is its
+/// sequence number.
 fn delegated(sequences: &[u64], condition: Condition) -> Command {
     let result = |&sequence: &u64| {
         (tag(sequence, 0, &[]).unwrap(), DelegatedResult::Given(sequence.to_string().into()))

@@ -1,8 +1,9 @@
 //! Computes the replies and the write intents of a transaction that prepares, without changing any key.
 //!
-//! In general, commands run on a scratch copy of their keys. The two most frequent ones need no copy: a read of a key that
-//! the transaction does not change, and a plain `SET` of a key that it does not use otherwise. Either way, an intent is a
-//! complete entry, so applying it cannot fail and does not depend on when that happens.
+//! In general, commands run on a scratch copy of their keys. The two most frequent ones need no copy: a read
+//! of a key that the transaction does not change, and a plain `SET` of a key that it does not use otherwise.
+//! Either way, an intent is a complete entry, so applying it cannot fail and does not depend on when that
+//! happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::swap;

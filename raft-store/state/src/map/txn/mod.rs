@@ -1,7 +1,9 @@
-//! Cross-group transactions: the state and steps of a commit within one group (`docs/design/transactions.md`).
+//! Cross-group transactions: the state and steps of a commit within one group
+//! (`docs/design/transactions.md`).
 //!
-//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction commits
-//! when all its participants have prepared, so no log has to store a decision before the client gets its reply.
+//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction
+//! commits when all its participants have prepared, so no log has to store a decision before the client gets
+//! its reply.
 //!
 //! | Step | Command |
 //! |---|---|
@@ -11,14 +13,15 @@
 //!
 //! From step 1 to step 2, no other command may modify a locked key or read one that has a write intent. A
 //! locked key does not expire, and a flush removes it only once it is unlocked. All keys therefore stay as
-//! the transaction saw them until it takes effect atomically with its last prepare. Nothing may read a locked key whose
-//! deadline has passed.
+//! the transaction saw them until it takes effect atomically with its last prepare. Nothing may read a locked
+//! key whose deadline has passed.
 //!
-//! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared records an
-//! abort, so a late `prepare` is rejected. The abort record is kept for [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than
-//! [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
+//! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared
+//! records an abort, so a late `prepare` is rejected. The abort record is kept for
+//! [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
 //!
-//! If a participant does not respond, the coordinator can `abort` at another one that no resolver has queried.
+//! If a participant does not respond, the coordinator can `abort` at another one that no resolver has
+//! queried.
 //!
 //! In a slot migration, the source prepares, and the destination records the commit when it takes the slots.
 
@@ -85,8 +88,9 @@ struct PreparedTxn {
     flushed: BTreeSet<(NamespaceId, Slot)>,
     /// For a slot migration, the slots that the destination takes. Such a transaction has no keys.
     slots: Option<SlotSet>,
-    /// The keyspace events to emit at the commit. They are local to the replica, so snapshots do not store them and
-    /// [`Self::bytes`] does not count them. A command has only a few, so the size of the prepare limits them.
+    /// The keyspace events to emit at the commit. They are local to the replica, so snapshots do not store
+    /// them and [`Self::bytes`] does not count them. A command has only a few, so the size of the prepare
+    /// limits them.
     events: Vec<KeyEvent>,
 }
 
@@ -173,8 +177,8 @@ pub enum OverdueTxn {
 }
 
 impl PreparedTxn {
-    /// Returns about how many bytes the transaction takes in memory. This must not depend on which pages are shared,
-    /// because that differs between replicas.
+    /// Returns about how many bytes the transaction takes in memory. This must not depend on which pages are
+    /// shared, because that differs between replicas.
     fn bytes(&self) -> usize {
         const KEY_EXTRA_BYTES: usize = 64;
         let value = |locked: &LockedKey| match locked.new_entry() {
@@ -387,7 +391,8 @@ impl Transactions {
         events: &mut KeyEvents,
     ) -> Option<SlotSet> {
         let (txn, unlocked) = Arc::make_mut(self.shared.as_mut()?).unlock(id)?;
-        // Without the record, a participant that has yet to finish would conclude that this one never prepared.
+        // Without the record, a participant that has yet to finish would conclude that this one never
+        // prepared.
         if commits && txn.slots.is_none() && !txn.participants.is_empty() {
             self.insert_commit(id, txn.participants.clone(), keyspace.time_ms());
         }
@@ -564,8 +569,8 @@ impl Transactions {
         holders.unwrap_or_default().iter().any(|holder| holder.id == id)
     }
 
-    /// Returns the undecided transactions that were prepared at or before `time_ms`, each with the groups on which its
-    /// outcome depends.
+    /// Returns the undecided transactions that were prepared at or before `time_ms`, each with the groups on
+    /// which its outcome depends.
     pub fn prepared_by(&self, time_ms: u64) -> impl Iterator<Item = (TxnId, &[GroupId])> {
         let prepared = self.shared.iter().flat_map(|txns| &txns.prepared);
         prepared.filter(move |(_, txn)| txn.since_ms <= time_ms).map(|(id, txn)| (*id, &txn.participants[..]))
@@ -585,7 +590,8 @@ impl Transactions {
         self.shared.as_ref().is_some_and(|txns| !txns.locks.is_empty())
     }
 
-    /// Returns whether a transaction or slot migration is prepared here and has not finished. It may have committed.
+    /// Returns whether a transaction or slot migration is prepared here and has not finished. It may have
+    /// committed.
     pub fn has_prepared_txns(&self) -> bool {
         self.shared.as_ref().is_some_and(|txns| !txns.prepared.is_empty())
     }
@@ -601,7 +607,8 @@ impl Transactions {
         self.has_locked_keys() && self.key_lock(KeyLocation::of(key)).is_some()
     }
 
-    /// Returns what a key will be if the transaction that has a write intent on it commits, unless that is large.
+    /// Returns what a key will be if the transaction that has a write intent on it commits, unless that is
+    /// large.
     #[cold]
     pub(super) fn small_intent(&self, key: &Key) -> Option<Lookup> {
         let txns = self.shared.as_ref()?;
@@ -707,7 +714,8 @@ impl KeyView<'_> {
         self.txns.has_locked_keys() && self.stays_blocked(command, self.keyspace.time_ms(), |_| false)
     }
 
-    /// Like [`Self::is_blocked_by_lock`], but at `now_ms`, and after the transactions for which `is_finishing` is true.
+    /// Like [`Self::is_blocked_by_lock`], but at `now_ms`, and after the transactions for which
+    /// `is_finishing` is true.
     pub fn stays_blocked(
         &self,
         command: &Command,
@@ -725,8 +733,8 @@ impl KeyView<'_> {
         })
     }
 
-    /// Returns whether a lock makes the readers of its key wait, in the log and outside it. This includes further read
-    /// locks, which could otherwise overlap and keep the key alive forever.
+    /// Returns whether a lock makes the readers of its key wait, in the log and outside it. This includes
+    /// further read locks, which could otherwise overlap and keep the key alive forever.
     fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: u64) -> bool {
         let is_due = |found: FoundRecord<'_>| {
             let mut deadlines = found.record.stamp.deadline.into_iter().chain(found.record.field_deadline);

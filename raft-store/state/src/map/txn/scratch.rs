@@ -64,8 +64,8 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.put_entry(KeyLocation::of(key), entry.clone(), false);
 }
 
-/// Converts the field deadlines of a hash that was read at `read_ms` to a dry run's clock. No field is due afterwards,
-/// because the commit is valid only if none has expired.
+/// Converts the field deadlines of a hash that was read at `read_ms` to a dry run's clock. No field is due
+/// afterwards, because the commit is valid only if none has expired.
 fn convert_field_deadlines(content: &mut Content, read_ms: u64, now_ms: u64) {
     if let Some(first) = content.field_deadline() {
         content.shift_field_deadlines(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
@@ -87,8 +87,8 @@ impl Charges {
         }
     }
 
-    /// Charges the replay of the commands to the budget of a commit, if it fits. `value_bytes` is the work of writing
-    /// their result instead, so that much is always allowed.
+    /// Charges the replay of the commands to the budget of a commit, if it fits. `value_bytes` is the work of
+    /// writing their result instead, so that much is always allowed.
     fn fit_into(self, budget: &mut ReplyBudget, value_bytes: usize) -> bool {
         let work_bytes = self.work_bytes.saturating_sub(value_bytes);
         let fits = budget.work_bytes() + work_bytes <= WORK_BYTES_MAX
@@ -124,8 +124,8 @@ pub struct DryRun {
 }
 
 impl DryRun {
-    /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because results may
-    /// depend on the exact TTL.
+    /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because
+    /// results may depend on the exact TTL.
     pub fn new(time_ms: u64, ttl_policies: &TtlPolicies) -> Self {
         let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
         Self {
@@ -147,8 +147,8 @@ impl DryRun {
         self.map.events.enable(is_enabled);
     }
 
-    /// If the commands since `savepoint` deleted a key and filled it again, as the steps of `SORT … STORE` do, reports
-    /// them as one keyspace event with this name.
+    /// If the commands since `savepoint` deleted a key and filled it again, as the steps of `SORT … STORE`
+    /// do, reports them as one keyspace event with this name.
     pub fn name_store(&mut self, savepoint: usize, name: &'static str) {
         if let Some([Command::Delete(_), Command::OnCollection(_)]) = self.executed.get(savepoint..) {
             self.store_names.insert(savepoint + 1, name);
@@ -197,7 +197,8 @@ impl DryRun {
         self.read.insert(key.clone(), entry);
     }
 
-    /// Returns by how many ms the deadlines of a key were moved when it was added, if it has any and is unchanged since.
+    /// Returns by how many ms the deadlines of a key were moved when it was added, if it has any and is
+    /// unchanged since.
     pub fn deadline_shift_ms(&self, key: &Key) -> Option<i64> {
         let read_ms = self.read_ms.get(key)?;
         let before = self.read.get(key)?.as_ref()?;
@@ -206,8 +207,9 @@ impl DryRun {
         is_unchanged.then(|| self.time_ms().wrapping_sub(*read_ms).cast_signed())
     }
 
-    /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read. Commands may
-    /// delete it, overwrite it or change its deadline. A collection command is only recorded: the caller must find its reply.
+    /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read.
+    /// Commands may delete it, overwrite it or change its deadline. A collection command is only recorded:
+    /// the caller must find its reply.
     pub fn is_omitted(&self, key: &Key) -> bool {
         self.omitted.contains(key)
     }
@@ -375,7 +377,8 @@ impl DryRun {
         self.executed = commands;
     }
 
-    /// Returns the keys that were hashes with field deadlines when they were read. Omitted ones are not among them.
+    /// Returns the keys that were hashes with field deadlines when they were read. Omitted ones are not among
+    /// them.
     pub fn expiring_hashes(&self) -> impl Iterator<Item = &Key> {
         let has_deadlines = |entry: &Entry| entry.content.field_deadline().is_some();
         self.read
@@ -406,8 +409,8 @@ impl DryRun {
         self.commands_within(|_, _| false)
     }
 
-    /// Like [`Self::commands`], but replays the renames and copies of large values if `share_group` is true for their
-    /// keys.
+    /// Like [`Self::commands`], but replays the renames and copies of large values if `share_group` is true
+    /// for their keys.
     pub fn commands_within(&self, share_group: impl Fn(&Key, &Key) -> bool) -> Vec<Command> {
         let mut commands = Vec::new();
         let done = self.commands_by_key();
@@ -459,8 +462,8 @@ impl DryRun {
         commands
     }
 
-    /// Returns the keys of the renames and copies within a group, if one of them has a large value and all their
-    /// commands can be replayed. Charges those commands to `budget`.
+    /// Returns the keys of the renames and copies within a group, if one of them has a large value and all
+    /// their commands can be replayed. Charges those commands to `budget`.
     fn renamed_keys(
         &self,
         share_group: impl Fn(&Key, &Key) -> bool,
@@ -546,8 +549,8 @@ impl DryRun {
     }
 }
 
-/// Returns the commands that commit a key that was created and removed again. They raise its tombstone version, so
-/// that a `WATCH` of the key fails.
+/// Returns the commands that commit a key that was created and removed again. They raise its tombstone
+/// version, so that a `WATCH` of the key fails.
 fn create_and_delete(key: &Key) -> [Command; 2] {
     let value = Bytes::new();
     let content = Content::Octets;
@@ -570,8 +573,8 @@ fn unix_deadline(command: &Command) -> Option<u64> {
     if let Expiry::AtMs(at_ms) = expiry { Some(at_ms) } else { None }
 }
 
-/// Returns whether a command depends on state that a dry run lacks: the group's version counter, its invalidations or its
-/// stored replies.
+/// Returns whether a command depends on state that a dry run lacks: the group's version counter, its
+/// invalidations or its stored replies.
 fn needs_group_state(command: &Command) -> bool {
     matches!(
         command,
@@ -597,16 +600,16 @@ fn is_replayable(command: &Command) -> bool {
     )
 }
 
-/// Returns whether replaying commands is cheaper than writing their result. A large result is applied in chunks, so it
-/// is preferred to commands of a similar size, such as the push of `SORT … STORE`.
+/// Returns whether replaying commands is cheaper than writing their result. A large result is applied in
+/// chunks, so it is preferred to commands of a similar size, such as the push of `SORT … STORE`.
 fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
     let bytes: usize = commands.iter().map(|command| command.bytes()).sum();
     let weight = if bytes > chunk_bytes() { 2 } else { 1 };
     matches!(result, Command::Set(_)) && weight * bytes < result.bytes()
 }
 
-/// Returns whether writing a result would shift field deadlines by the delay until it is applied. The fields of a hash
-/// that is updated constantly would then never expire.
+/// Returns whether writing a result would shift field deadlines by the delay until it is applied. The fields
+/// of a hash that is updated constantly would then never expire.
 fn moves_field_deadlines(result: &Command) -> bool {
     matches!(result, Command::Set(set) if set.content.field_deadline().is_some())
 }

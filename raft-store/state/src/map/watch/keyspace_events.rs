@@ -104,7 +104,8 @@ impl KeyEvents {
         }
     }
 
-    /// Replaces the events from index `first`, which deleted a key and filled it again, by one with this name.
+    /// Replaces the events from index `first`, which deleted a key and filled it again, by one with this
+    /// name.
     pub(crate) fn merge_store(&mut self, first: usize, name: &'static str) {
         let Some(events) = &mut self.0 else { return };
         let Some([oldest, .., last]) = events.get(first..) else { return };
@@ -115,8 +116,8 @@ impl KeyEvents {
         events.push(stored);
     }
 
-    /// Appends the events of a dry run to the commands that commit it, unless they are too many. Those commands
-    /// write resulting values, so their own events would have the wrong names. The commands on
+    /// Appends the events of a dry run to the commands that commit it, unless they are too many. Those
+    /// commands write resulting values, so their own events would have the wrong names. The commands on
     /// `omitted` keys run only at the commit, and emit their own events.
     pub(crate) fn carry_with(&self, commands: &mut Vec<Command>, omitted: &BTreeSet<Key>) {
         let Some(events) = &self.0 else { return };
@@ -141,7 +142,8 @@ impl KeyEvents {
         commands.extend(carried.into_iter().map(Command::Notify));
     }
 
-    /// Replaces the events of a transaction, which start at index `first`, with those that its commands carry.
+    /// Replaces the events of a transaction, which start at index `first`, with those that its commands
+    /// carry.
     pub(crate) fn replace_with_carried(&mut self, first: usize, commands: &[Command]) {
         let Some(events) = &mut self.0 else { return };
         let carried = commands.iter().filter_map(|command| match command {

@@ -66,11 +66,11 @@ impl ChangeFeed {
 pub struct ChangeRecord {
     /// The kind of change, and the keys that it affects.
     pub kind: ChangeKind,
-    /// For a put, the key's new version. For a removal, at least the version of what was removed, and less than that of
-    /// the key's next put.
+    /// For a put, the key's new version. For a removal, at least the version of what was removed, and less
+    /// than that of the key's next put.
     pub version: u64,
-    /// The revision at which the change became visible. The changes of a cross-group commit share one, and expiry and
-    /// eviction have that of the change before them.
+    /// The revision at which the change became visible. The changes of a cross-group commit share one, and
+    /// expiry and eviction have that of the change before them.
     pub revision: Revision,
     /// The group time of the change, in ms.
     pub time_ms: u64,

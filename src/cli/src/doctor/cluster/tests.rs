@@ -59,7 +59,8 @@ fn group(id: u32) -> GroupView {
     }
 }
 
-/// Returns the findings after `spoil` has modified a healthy cluster, whose health is then judged as a server would.
+/// Returns the findings after `spoil` has modified a healthy cluster, whose health is then judged as a server
+/// would.
 fn findings_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> Vec<Finding> {
     let mut groups = vec![group(0), group(1)];
     let mut cluster =

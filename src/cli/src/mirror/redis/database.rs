@@ -1,4 +1,5 @@
-//! One database of a Redis as the destination of a mirror. Key states become commands that replace or delete the whole key.
+//! One database of a Redis as the destination of a mirror. Key states become commands that replace or delete
+//! the whole key.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -48,7 +49,8 @@ impl RedisDatabase {
         Ok(MergedStates { applied, stale: 0 })
     }
 
-    /// Returns the commands in pipelines of limited size, so that other keys can be sent between those of a large value.
+    /// Returns the commands in pipelines of limited size, so that other keys can be sent between those of a
+    /// large value.
     fn pipelines(
         &self,
         entries: Entries,
@@ -135,7 +137,8 @@ impl MirrorDestination for RedisDatabase {
 
 /// Returns how far the wall clock is ahead of a group whose time was `time_ms` at some instant in `read_ms`.
 ///
-/// This is the smallest offset that fits. So clocks that agree leave a deadline exact, however long the read took.
+/// This is the smallest offset that fits. So clocks that agree leave a deadline exact, however long the read
+/// took.
 fn clock_offset_ms(time_ms: u64, read_ms: &RangeInclusive<u64>) -> i64 {
     let wall_ms = time_ms.max(*read_ms.start()).min(*read_ms.end());
     wall_ms.cast_signed() - time_ms.cast_signed()

@@ -1,12 +1,15 @@
 //! Keeps a Redis or Valkey equal to the cluster, so that clients can return to it.
 //!
-//! Each database has its own [`Mirror`]. This module starts them, copies the function libraries, and finds out when the
-//! server has caught up. It saves no cursor, because nothing would prove that the server is unchanged since then.
+//! Each database has its own [`Mirror`]. This module starts them, copies the function libraries, and finds
+//! out when the server has caught up. It saves no cursor, because nothing would prove that the server is
+//! unchanged since then.
 //!
-//! The server has caught up with the writes that were acknowledged before a barrier when these steps have succeeded:
+//! The server has caught up with the writes that were acknowledged before a barrier when these steps have
+//! succeeded:
 //!
-//! 1. The namespaces are listed, which finds new databases. The listing is a linearizable read of every group, so it also
-//!    waits until acknowledged cross-group transactions have been applied. The change feed alone does not.
+//! 1. The namespaces are listed, which finds new databases. The listing is a linearizable read of every
+//!    group, so it also waits until acknowledged cross-group transactions have been applied. The change feed
+//!    alone does not.
 //! 2. The function libraries are copied.
 //! 3. Every mirror has delivered the changes that were applied before the end of step 1.
 //! 4. The server process that acknowledged them is still running.
@@ -187,8 +190,8 @@ impl RedisMirror {
         }
     }
 
-    /// Starts a mirror for each new database, and copies the function libraries. Returns the boot clock time by which the groups
-    /// had applied every write that was acknowledged before this call.
+    /// Starts a mirror for each new database, and copies the function libraries. Returns the boot clock time
+    /// by which the groups had applied every write that was acknowledged before this call.
     async fn survey(
         &self,
         mirrors: &mut DatabaseMirrors,
@@ -230,8 +233,8 @@ impl RedisMirror {
         mirrors.tasks.spawn(async move { mirror.run().await });
     }
 
-    /// Returns whether the server's libraries are made equal to the cluster's. All its databases share them, so a mirror of only
-    /// some keys deletes none.
+    /// Returns whether the server's libraries are made equal to the cluster's. All its databases share them,
+    /// so a mirror of only some keys deletes none.
     fn owns_libraries(&self) -> bool {
         self.selection == DatabaseSelection::Numbered && self.prefix.is_empty()
     }

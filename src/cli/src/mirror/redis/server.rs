@@ -1,7 +1,7 @@
 //! The one connection through which a mirror writes to a Redis or Valkey.
 //!
-//! It reconnects when it breaks, but only to the same server process. After a restart or a failover, the server may lack
-//! writes that it had acknowledged, so every request fails with [`RedisError::Restarted`].
+//! It reconnects when it breaks, but only to the same server process. After a restart or a failover, the
+//! server may lack writes that it had acknowledged, so every request fails with [`RedisError::Restarted`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -243,7 +243,8 @@ impl RedisServer {
             Some(connection) => connection,
             None => self.reconnect(state).await?,
         };
-        // `SELECT` is not pipelined, because the commands after a refused one would change the wrong database.
+        // `SELECT` is not pipelined, because the commands after a refused one would change the wrong
+        // database.
         if state.database != database {
             let select = Pipeline::of(&[b"SELECT", database.to_string().as_bytes()]);
             require_success(exchange(&mut connection, &select).await?).map_err(|error| match error {
@@ -268,7 +269,8 @@ impl RedisServer {
         if info.field("run_id").is_none() || info.field("run_id") != self.info.field("run_id") {
             return Err(RedisError::Restarted);
         }
-        // Commands of the old connection may still be delayed in the network, and would overwrite newer values.
+        // Commands of the old connection may still be delayed in the network, and would overwrite newer
+        // values.
         if let Some(old_id) = state.client_id {
             let kill = Pipeline::of(&[b"CLIENT", b"KILL", b"ID", old_id.to_string().as_bytes()]);
             match require_success(exchange(&mut connection, &kill).await?) {

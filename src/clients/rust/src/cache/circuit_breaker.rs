@@ -1,4 +1,5 @@
-//! A circuit breaker (Nygard, "Release It!"), with which calls that fail open stop waiting for an unavailable cache.
+//! A circuit breaker (Nygard, "Release It!"), with which calls that fail open stop waiting for an unavailable
+//! cache.
 
 use std::sync::Arc;
 use std::time::Duration;

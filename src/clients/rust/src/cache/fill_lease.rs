@@ -1,4 +1,5 @@
-//! The right to load a key: acquired by a read that misses, renewed during the load, and ended by a fill or a release.
+//! The right to load a key: acquired by a read that misses, renewed during the load, and ended by a fill or a
+//! release.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub(super) struct Cached {
     pub(super) version: Option<u64>,
 }
 
-/// The durations of the same names in [`super::Cache`], and how long the server waits for another caller's load.
+/// The durations of the same names in [`super::Cache`], and how long the server waits for another caller's
+/// load.
 #[derive(Clone, Copy)]
 pub(super) struct Times {
     pub(super) lease: Duration,
@@ -76,7 +78,8 @@ pub(super) async fn look_up(
     Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached.map(|cached| cached.bytes)))
 }
 
-/// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the others.
+/// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the
+/// others.
 pub(super) struct FillLease {
     grant: Arc<Grant>,
     renewal: AbortHandle,
@@ -148,7 +151,8 @@ impl Drop for FillLease {
 }
 
 impl Grant {
-    /// Renews the lease until it is revoked or the load has taken too long. The waiting callers then read again.
+    /// Renews the lease until it is revoked or the load has taken too long. The waiting callers then read
+    /// again.
     async fn keep(self: Arc<Self>, times: Times) {
         let renewal =
             self.request(Method::PATCH).json(&json!({ "op": "touch", "ttl_ms": millis(times.lease) }));
@@ -173,7 +177,8 @@ impl Grant {
         self.flights.take(&self.key, self.token)
     }
 
-    /// Returns a request with the fill token. It cannot take effect after the lease has ended, so it may be retried.
+    /// Returns a request with the fill token. It cannot take effect after the lease has ended, so it may be
+    /// retried.
     fn request(&self, method: Method) -> ApiRequest {
         self.client.request(method, self.key.as_bytes()).header(FILL, self.token.to_string()).idempotent()
     }

@@ -1,8 +1,8 @@
 //! Request coalescing: the callers of one process that wait for the same key share a flight.
 //!
-//! A caller may join after an invalidation that has made the running load outdated. It may therefore use the result only
-//! if the cluster accepted a fill that was sent after it joined. To ensure that order, the loading caller takes the flight
-//! out of the table before it sends the fill.
+//! A caller may join after an invalidation that has made the running load outdated. It may therefore use the
+//! result only if the cluster accepted a fill that was sent after it joined. To ensure that order, the
+//! loading caller takes the flight out of the table before it sends the fill.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub(super) struct Flights(Mutex<BTreeMap<String, Flight>>);
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     result: watch::Sender<Option<FlightResult>>,
-    /// The token of the latest load in this process, or `None` while only a watcher waits for another process.
+    /// The token of the latest load in this process, or `None` while only a watcher waits for another
+    /// process.
     token: Option<u64>,
 }
 
@@ -57,7 +58,8 @@ impl Flights {
         Role::Watcher(Watcher { flights: self, key, result })
     }
 
-    /// Gives the key's flight to the load with this token. An earlier load has lost its lease, since tokens grow.
+    /// Gives the key's flight to the load with this token. An earlier load has lost its lease, since tokens
+    /// grow.
     pub(super) fn begin_load(&self, key: &str, token: u64) {
         let mut all = self.0.lock();
         let flight = all.entry(key.to_owned()).or_default();

@@ -1,7 +1,8 @@
-//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and the others wait.
+//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and the
+//! others wait.
 //!
-//! A fill lease elects that caller in the cluster, and a flight lets the other callers of this process wait for it without
-//! requests of their own. The packages for Python and Node.js follow the same steps.
+//! A fill lease elects that caller in the cluster, and a flight lets the other callers of this process wait
+//! for it without requests of their own. The packages for Python and Node.js follow the same steps.
 
 mod circuit_breaker;
 mod fill_lease;
@@ -64,8 +65,8 @@ pub enum LoadError<E> {
 
 /// Reads values, and loads missing ones once for all callers in the cluster.
 ///
-/// Create one for each process and clone it, because only clones share their loads. Each option returns a changed clone,
-/// so it can also be set for one call:
+/// Create one for each process and clone it, because only clones share their loads. Each option returns a
+/// changed clone, so it can also be set for one call:
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -141,8 +142,8 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.ttl = Some(ttl))
     }
 
-    /// Sets how long it is cached that the origin has no such key. Zero disables this. The default is the TTL of values,
-    /// or one minute without one.
+    /// Sets how long it is cached that the origin has no such key. Zero disables this. The default is the TTL
+    /// of values, or one minute without one.
     pub fn absent_ttl(&self, ttl: Duration) -> Self {
         self.with(|options| options.absent_ttl = Some(ttl))
     }
@@ -158,8 +159,8 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.tags = Some(TagsOf(Arc::new(tags))))
     }
 
-    /// Enables refresh-ahead: in this last part of a value's TTL, one caller loads it again, while the others get the
-    /// cached value. So does that caller if its loader fails.
+    /// Enables refresh-ahead: in this last part of a value's TTL, one caller loads it again, while the others
+    /// get the cached value. So does that caller if its loader fails.
     pub fn refresh(&self, window: Duration) -> Self {
         self.with(|options| options.refresh = window)
     }
@@ -169,19 +170,21 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.wait = wait)
     }
 
-    /// Sets the TTL of a fill lease, at most 60 s: how long others wait for a process that crashed while loading. The
-    /// default is 5 s.
+    /// Sets the TTL of a fill lease, at most 60 s: how long others wait for a process that crashed while
+    /// loading. The default is 5 s.
     pub fn lease(&self, lease: Duration) -> Self {
         self.with(|options| options.lease = lease)
     }
 
-    /// Sets for how long a load renews its lease, so that a hung loader does not block its key. The default is 5 minutes.
+    /// Sets for how long a load renews its lease, so that a hung loader does not block its key. The default
+    /// is 5 minutes.
     pub fn load_max(&self, load_max: Duration) -> Self {
         self.with(|options| options.load_max = load_max)
     }
 
-    /// Chooses whether a caller runs its loader if the cache is unavailable. It then stores nothing. The default is an error.
-    /// After three failures in a row, it does so without waiting for the cache, until a probe succeeds.
+    /// Chooses whether a caller runs its loader if the cache is unavailable. It then stores nothing. The
+    /// default is an error. After three failures in a row, it does so without waiting for the cache, until a
+    /// probe succeeds.
     pub fn fail_open(&self, fail_open: bool) -> Self {
         self.with(|options| options.fail_open = fail_open)
     }
@@ -200,8 +203,9 @@ impl<S: Clone> Cache<S> {
 }
 
 impl<S> Cache<S> {
-    /// Reads a key, and calls `load` if it is missing and no other caller is loading it. `None` means that the origin has no
-    /// such key. A loaded value passes through the serializer, so it equals what a later hit returns.
+    /// Reads a key, and calls `load` if it is missing and no other caller is loading it. `None` means that
+    /// the origin has no such key. A loaded value passes through the serializer, so it equals what a later
+    /// hit returns.
     ///
     /// The result is never older than an invalidation that returned before the call.
     ///
@@ -225,9 +229,9 @@ impl<S> Cache<S> {
         Ok(self.get_or_load_many([key], load_one).await?.into_values().next())
     }
 
-    /// Like [`Self::get_or_load`] for several keys. `load` gets the missing keys, and both it and the result leave out those
-    /// that the origin does not have. It is called once for every 500 keys, and again for those whose load another caller
-    /// has given up.
+    /// Like [`Self::get_or_load`] for several keys. `load` gets the missing keys, and both it and the result
+    /// leave out those that the origin does not have. It is called once for every 500 keys, and again for
+    /// those whose load another caller has given up.
     ///
     /// # Errors
     /// See [`LoadError`].

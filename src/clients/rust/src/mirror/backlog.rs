@@ -1,8 +1,8 @@
-//! Mirrors keys one by one, apart from the batches of small keys: large values, the keys of a rejected batch, and
-//! keys that changed while an earlier state was on its way to a destination that needs them in order.
+//! Mirrors keys one by one, apart from the batches of small keys: large values, the keys of a rejected batch,
+//! and keys that changed while an earlier state was on its way to a destination that needs them in order.
 //!
-//! The backlog is a set, so a key that changes many times during its transfer is sent only once more. The mirror's
-//! cursor is saved only when all keys that changed before it have been sent.
+//! The backlog is a set, so a key that changes many times during its transfer is sent only once more. The
+//! mirror's cursor is saved only when all keys that changed before it have been sent.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -121,7 +121,8 @@ impl<D: MirrorDestination> Mirror<D> {
         let parts = StateParts::new(key.clone(), body, requested_ms..=clock::wall_ms());
         self.stats.count(self.to.merge_parts(parts).await?);
         if D::RESOLVES_CONFLICTS {
-            // A full copy after a flush removes only the keys that the destination had when the copy listed them.
+            // A full copy after a flush removes only the keys that the destination had when the copy listed
+            // them.
             self.merge_keys(&mut KeyBatch::from([(key.clone(), None)]), true).await?;
         }
         Ok(())

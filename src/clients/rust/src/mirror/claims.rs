@@ -1,7 +1,8 @@
 //! Keeps the states of each key in order, for a destination that cannot recognise an outdated state.
 //!
-//! The full copy, the changes and the backlog run concurrently. Each claims a key before it reads the key from the source,
-//! and releases it after the destination has applied that state. So an older state never overwrites a newer one.
+//! The full copy, the changes and the backlog run concurrently. Each claims a key before it reads the key
+//! from the source, and releases it after the destination has applied that state. So an older state never
+//! overwrites a newer one.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ impl Claims {
         (Claim { claims: self, keys: keys.keys().cloned().collect() }, busy)
     }
 
-    /// Claims a key, and waits until an earlier claim is released. Only one caller at a time may wait for a key.
+    /// Claims a key, and waits until an earlier claim is released. Only one caller at a time may wait for a
+    /// key.
     pub(super) async fn claim(&self, key: &Bytes) -> Claim<'_> {
         // The claim counts at once. Otherwise the batches could claim a busy key again and again.
         *self.counts.lock().entry(key.clone()).or_default() += 1;

@@ -1,4 +1,5 @@
-//! Another cluster as the destination of a mirror. It resolves conflicts itself, and stores the mirror's cursor.
+//! Another cluster as the destination of a mirror. It resolves conflicts itself, and stores the mirror's
+//! cursor.
 
 use bytes::Bytes;
 use hyper::Method;

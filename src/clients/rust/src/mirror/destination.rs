@@ -17,22 +17,25 @@ use crate::{ClientError, ResponseBody};
 pub(super) const PART_TIMEOUT: Duration = Duration::from_secs(20);
 const PART_BYTES_MAX: usize = 16 << 20;
 
-/// A store that a [`Mirror`](super::Mirror) writes to. The mirror calls the methods concurrently, and repeats a call after a
-/// temporary error.
+/// A store that a [`Mirror`](super::Mirror) writes to. The mirror calls the methods concurrently, and repeats
+/// a call after a temporary error.
 pub trait MirrorDestination: Send + Sync {
     /// The error of the destination, or of the source.
     type Error: MirrorError;
 
-    /// Whether the destination has writers of its own, and accepts a state only if it is newer than the one that it has.
-    /// Otherwise the destination is an exact copy: it gets the states of each key in order, including expiries and evictions.
+    /// Whether the destination has writers of its own, and accepts a state only if it is newer than the one
+    /// that it has. Otherwise the destination is an exact copy: it gets the states of each key in order,
+    /// including expiries and evictions.
     const RESOLVES_CONFLICTS: bool;
 
-    /// Returns the cursor of the change feed that an earlier run has saved. Without one, the mirror starts with a full copy.
+    /// Returns the cursor of the change feed that an earlier run has saved. Without one, the mirror starts
+    /// with a full copy.
     fn saved_cursor(&self) -> impl Future<Output = Result<Option<String>, Self::Error>> + Send {
         async { Ok(None) }
     }
 
-    /// Saves a cursor up to which all changes are mirrored. If that fails, a restarted mirror only repeats some work.
+    /// Saves a cursor up to which all changes are mirrored. If that fails, a restarted mirror only repeats
+    /// some work.
     fn save_cursor(&self, _cursor: String) -> impl Future<Output = ()> + Send {
         async {}
     }

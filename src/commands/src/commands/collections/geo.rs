@@ -98,8 +98,8 @@ fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     ))
 }
 
-/// Plans a search that runs on one node, outside the log. Distances use the platform's trigonometric functions, so
-/// replicas could compute different results.
+/// Plans a search that runs on one node, outside the log. Distances use the platform's trigonometric
+/// functions, so replicas could compute different results.
 fn search_and_store(target: Bytes, search: Vec<Bytes>) -> Plan {
     StepsPlan::plan(move |call| {
         let found = strings(call("geoquery", search)?);

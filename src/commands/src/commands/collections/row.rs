@@ -1,7 +1,7 @@
 //! The row of a Redis command on one collection.
 //!
-//! The row states only what the store's command does not. Whether the command writes, and whether it needs memory, is
-//! taken from the store at compile time. `COMMAND INFO` is derived from the result.
+//! The row states only what the store's command does not. Whether the command writes, and whether it needs
+//! memory, is taken from the store at compile time. `COMMAND INFO` is derived from the result.
 
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::Growth;
@@ -67,7 +67,8 @@ impl Row {
         Self { spec: self.spec.with(properties), ..self }
     }
 
-    /// Completes the row, as [`Spec::docs`] does. The arguments go to the store unchanged, unless a planner is added.
+    /// Completes the row, as [`Spec::docs`] does. The arguments go to the store unchanged, unless a planner
+    /// is added.
     pub(super) const fn docs(
         self,
         since: &'static str,

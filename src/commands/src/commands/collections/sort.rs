@@ -34,7 +34,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 #[derive(Debug, Default)]
 struct SortOptions {
     by: Option<Bytes>,
-    /// Whether the elements are not sorted, because a `BY` pattern has no `*` and so gives all of them the same weight.
+    /// Whether the elements are not sorted, because a `BY` pattern has no `*` and so gives all of them the
+    /// same weight.
     keeps_order: bool,
     get: Vec<Bytes>,
     limit: Option<(i64, i64)>,

@@ -193,7 +193,8 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
     format!("NOGROUP No such key '{key}' or consumer group '{group}'")
 }
 
-/// Returns the plan with `message` in place of the store's `NOGROUP` error, which does not name the key and the group.
+/// Returns the plan with `message` in place of the store's `NOGROUP` error, which does not name the key and
+/// the group.
 fn with_group_error(plan: Plan, message: impl FnOnce() -> String + Send + 'static) -> Plan {
     match plan {
         Plan::Read { reads, builder } => {

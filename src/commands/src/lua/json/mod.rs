@@ -64,7 +64,8 @@ impl JsonSettings {
 /// Fails if Lua is out of memory.
 pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    // These functions capture no Lua value: Rust can reference few, and `cjson.new` creates any number of libraries.
+    // These functions capture no Lua value: Rust can reference few, and `cjson.new` creates any number of
+    // libraries.
     library.set("encode", function(lua, encode)?)?;
     library.set("decode", function(lua, decode)?)?;
     library.set("new", lua.create_function(|lua, ()| table(lua))?)?;

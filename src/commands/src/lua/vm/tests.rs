@@ -259,9 +259,11 @@ fn functions_keep_no_state_between_calls() {
     }
 }
 
-/// Returns the replies of two calls of the function `f`, and whether the second call reused the loaded library.
+/// Returns the replies of two calls of the function `f`, and whether the second call reused the loaded
+/// library.
 fn call_twice(code: &str) -> ([Value; 2], bool) {
-    // The top-level code creates a new closure each time that it runs. The collector must not reuse its address.
+    // The top-level code creates a new closure each time that it runs. The collector must not reuse its
+    // address.
     let probe =
         "local function probe() end redis.register_function('id', function() return tostring(probe) end)";
     let script =

@@ -222,7 +222,8 @@ impl Parser {
         stored.and_then(|partial| partial.next).map_or(0, |len| len.saturating_sub(buffer.len()))
     }
 
-    /// Returns the number of arguments that the parser stores for an incomplete command, and their total bytes.
+    /// Returns the number of arguments that the parser stores for an incomplete command, and their total
+    /// bytes.
     pub fn stored_arguments(&self) -> (usize, usize) {
         let Some(partial) = self.partial.as_ref().filter(|partial| partial.too_long.is_none()) else {
             return (0, 0);

@@ -35,7 +35,8 @@ impl Setting {
         format!("QUORATE_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
 
-    /// Returns the name that Redis uses for this setting, which is accepted as a flag and as a key in the file.
+    /// Returns the name that Redis uses for this setting, which is accepted as a flag and as a key in the
+    /// file.
     pub fn redis_name(&self) -> Option<&'static str> {
         (self.name == "memory-max").then_some("maxmemory")
     }

@@ -1,4 +1,5 @@
-//! The settings that a node needs to take the place of a Redis. Most have the name of their directive in `redis.conf`.
+//! The settings that a node needs to take the place of a Redis. Most have the name of their directive in
+//! `redis.conf`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Calls over a relay and over reverse connections. A link is broken by giving a node a wrong address for its peer.
+//! Calls over a relay and over reverse connections. A link is broken by giving a node a wrong address for its
+//! peer.
 
 use std::sync::Arc;
 

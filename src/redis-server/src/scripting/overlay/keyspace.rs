@@ -1,8 +1,8 @@
 //! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL` in scripts and transactions.
 //!
-//! The overlay decides whether the keys that it holds exist. All other keys are listed by a linearizable scan that the
-//! commit does not validate, so a listing is not isolated from other clients. A flush deletes the listed keys one by
-//! one, which lets it commit and roll back like any other write.
+//! The overlay decides whether the keys that it holds exist. All other keys are listed by a linearizable scan
+//! that the commit does not validate, so a listing is not isolated from other clients. A flush deletes the
+//! listed keys one by one, which lets it commit and roll back like any other write.
 
 use std::collections::BTreeSet;
 
@@ -95,8 +95,8 @@ impl Overlay {
         Ok((keys.collect(), page.next))
     }
 
-    /// Passes the keys of a namespace to `visit` in pages, until it returns `false`. Returns whether it never did. Keys
-    /// without the `prefix` may be left out.
+    /// Passes the keys of a namespace to `visit` in pages, until it returns `false`. Returns whether it never
+    /// did. Keys without the `prefix` may be left out.
     fn visit_keys(
         &mut self,
         namespace: NamespaceId,

@@ -1,8 +1,8 @@
 //! Large collections that stay at another node.
 //!
-//! The overlay has only the metadata of such a key. Each command on it is a dry run at the leader, after the earlier
-//! commands on that key, and the commit contains the commands. The elements are loaded if this node's replica has
-//! them, or if a command needs them all.
+//! The overlay has only the metadata of such a key. Each command on it is a dry run at the leader, after the
+//! earlier commands on that key, and the commit contains the commands. The elements are loaded if this node's
+//! replica has them, or if a command needs them all.
 //!
 //! No read here returns an older version than the one in the read set. If it returns a newer one, the attempt
 //! continues, and fails validation.
@@ -41,8 +41,8 @@ impl Overlay {
         Ok(self.scratch.entry(key, part))
     }
 
-    /// Reads the [`ValuePart::UnixTime`] of a key whose deadlines were moved by `shift_ms` when it was loaded. That kept its
-    /// TTLs, so only its group knows the exact Unix times.
+    /// Reads the [`ValuePart::UnixTime`] of a key whose deadlines were moved by `shift_ms` when it was
+    /// loaded. That kept its TTLs, so only its group knows the exact Unix times.
     fn read_unix_time(&mut self, key: &Key, shift_ms: i64) -> Result<Option<Entry>, Value> {
         let stored = self.runtime.clone().block_on(self.read_current(key, ValuePart::UnixTime));
         let stored = stored.map_err(|failed| self.fail(failed))?;

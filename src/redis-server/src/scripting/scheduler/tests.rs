@@ -62,7 +62,8 @@ async fn start_node() -> (ClusterNode, tempfile::TempDir) {
     (node, dir)
 }
 
-/// A real `MULTI` of this size would exceed its time limit in a debug build. The key limit is the same for every job.
+/// A real `MULTI` of this size would exceed its time limit in a debug build. The key limit is the same for
+/// every job.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: many keys or requests"]
 async fn key_limit_applies_to_scripts_but_not_to_commands() {
@@ -93,7 +94,8 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     let incr = quorate_commands::commands::find(b"incr").unwrap();
     let panics_before = task_supervision::panics();
     let rounds = quorate_base::blocking::cores() as i64 + 1;
-    // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
+    // There are more panics than threads. The last two jobs wait for the first, so they usually share a
+    // batch.
     for round in 1..=rounds {
         let run = |command| scripts.run(&node, job(command));
         let replies = tokio::join!(run(incr), run(&PANIC), run(incr));

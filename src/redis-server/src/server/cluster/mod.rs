@@ -47,8 +47,8 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
     report.master_of(topology.me).map(|master| report.address(master))
 }
 
-/// Returns the lines of `INFO replication` for clients of Redis Cluster, or `None` on the standalone port or if the
-/// topology is unknown.
+/// Returns the lines of `INFO replication` for clients of Redis Cluster, or `None` on the standalone port or
+/// if the topology is unknown.
 pub(super) fn replication_info(call: &Call<'_>) -> Option<Vec<String>> {
     if call.session.listener_kind == ListenerKind::Standalone {
         return None;

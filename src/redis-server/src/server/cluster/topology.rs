@@ -207,8 +207,8 @@ impl ClusterReport<'_> {
     }
 }
 
-/// Returns a node's id for Redis Cluster and Sentinel clients: 40 hex digits derived from the cluster id and the
-/// node id.
+/// Returns a node's id for Redis Cluster and Sentinel clients: 40 hex digits derived from the cluster id and
+/// the node id.
 pub(crate) fn redis_node_id(cluster: &str, node: NodeId) -> String {
     let first = fnv(cluster, 0);
     let second = fnv(cluster, 1) as u32;
