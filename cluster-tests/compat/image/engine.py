@@ -27,6 +27,7 @@ FIELDS = {
     "cap_drop",
     "tmpfs",
     "build",
+    "pull_policy",
     "ports",
     "restart",
     "security_opt",
