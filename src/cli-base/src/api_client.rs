@@ -80,11 +80,17 @@ pub struct CliResponse {
 
 impl CliResponse {
     /// Parses the body as JSON.
+    ///
+    /// # Errors
+    /// Fails with exit code 1 if the body is not the JSON of a `T`.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body).map_err(Failure::invalid_response)
     }
 
     /// Returns the JSON array in the response: either the whole body or its field `name`.
+    ///
+    /// # Errors
+    /// Fails with exit code 1 if the body has no such array of `T`.
     pub fn rows<T: DeserializeOwned>(&self, name: &str) -> Result<Vec<T>, Failure> {
         let mut body: serde_json::Value = self.read()?;
         let rows = if body.is_array() { body } else { body[name].take() };

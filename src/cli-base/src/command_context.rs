@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
-use quorate_common::config::units;
+use quorate_common::config::{ConfigError, units};
 use tokio::time::Instant;
 
 use crate::access_token;
@@ -58,9 +58,9 @@ enum ConsistencyArg {
     Local,
 }
 
-fn positive_duration(text: &str) -> Result<Duration, String> {
+fn positive_duration(text: &str) -> Result<Duration, ConfigError> {
     let time = units::duration(text)?;
-    if time.is_zero() { Err("the duration must be greater than zero".into()) } else { Ok(time) }
+    if time.is_zero() { Err(ConfigError::new("the duration must be greater than zero")) } else { Ok(time) }
 }
 
 /// The client, the output and the settings of one command.

@@ -43,7 +43,11 @@ impl Output {
         Self { format, closed: false }
     }
 
-    /// A closed pipe is not an error, because a reader such as `| head` may stop early.
+    /// Writes bytes to stdout and flushes it.
+    ///
+    /// # Errors
+    /// Stdout cannot be written. A closed pipe is not an error, because a reader such as `| head` may stop
+    /// early.
     pub fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -56,6 +60,9 @@ impl Output {
     }
 
     /// Writes a line of text.
+    ///
+    /// # Errors
+    /// As for [`Self::bytes`].
     pub fn line(&mut self, text: &str) -> io::Result<()> {
         let end = if text.ends_with('\n') { "" } else { "\n" };
         let mut line = format!("{text}{end}");
@@ -66,11 +73,17 @@ impl Output {
     }
 
     /// Writes a JSON document.
+    ///
+    /// # Errors
+    /// As for [`Self::bytes`].
     pub fn json(&mut self, body: &[u8]) -> io::Result<()> {
         self.bytes(&[body.trim_ascii_end(), b"\n"].concat())
     }
 
     /// Prints `json` on one line if the format is JSON, and otherwise `text`.
+    ///
+    /// # Errors
+    /// As for [`Self::bytes`].
     pub fn result(&mut self, text: &str, json: &Value) -> io::Result<()> {
         match self.format {
             Format::Json => self.line(&json.to_string()),
@@ -79,6 +92,9 @@ impl Output {
     }
 
     /// Prints the response's body if the format is JSON, and otherwise the text that `render` returns.
+    ///
+    /// # Errors
+    /// The failure of `render`, or the error of [`Self::bytes`].
     pub fn response(
         &mut self,
         response: &CliResponse,
@@ -216,7 +232,10 @@ pub fn needs_confirmation(yes: bool) -> Result<bool, Failure> {
     Err(Failure::usage("Not confirmed", "without a terminal this command needs --yes"))
 }
 
-/// Asks the user to confirm the plan, unless `--yes` was given.
+/// Prompts the user to confirm the plan, unless `--yes` was given.
+///
+/// # Errors
+/// As for [`needs_confirmation`] and [`confirm`].
 pub fn confirm_unless(yes: bool, plan: &str) -> Result<(), Failure> {
     if needs_confirmation(yes)? { confirm(plan) } else { Ok(()) }
 }

@@ -11,6 +11,9 @@ pub struct Signals {
 
 impl Signals {
     /// Installs handlers for SIGTERM and SIGINT, which would otherwise terminate the process.
+    ///
+    /// # Errors
+    /// The operating system refuses to register a handler.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }

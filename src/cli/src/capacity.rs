@@ -1,11 +1,12 @@
 //! `quorate plan`: capacity planning. Estimates the resources for a given data set and load, based on
 //! measurements.
 //!
-//! | Estimate | Source |
-//! |---|---|
-//! | bytes per key | the map's own memory accounting, and the resident memory of nodes with 3 million keys |
-//! | container and disk | the resource plan, with which a node sizes its buffers and its log |
-//! | CPU time | `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may need less |
+//! The sources of the estimates:
+//!
+//! - Bytes per key: the map's own memory accounting, and the resident memory of nodes with 3 million keys.
+//! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
+//! - CPU time: `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may
+//!   need less.
 
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output};

@@ -133,7 +133,7 @@ pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
     Security::load(&settings.node).map_err(unusable_tls_files)
 }
 
-pub(crate) fn invalid_config(detail: String) -> Failure {
+pub(crate) fn invalid_config(detail: impl Into<String>) -> Failure {
     Failure::usage("Invalid configuration", detail)
 }
 

@@ -1,9 +1,9 @@
 //! Fits a node's settings to its memory and its volume, and reports the resulting plan.
 
-use quorate_common::config::Config;
 use quorate_common::config::load::{Origin, RawSetting};
 use quorate_common::config::resource_plan::{DiskPlan, HostLimits, Lowered, MemoryPlan};
 use quorate_common::config::units::{format_bytes, format_size};
+use quorate_common::config::{Config, ConfigError};
 use tracing::info;
 
 use crate::cgroup;
@@ -19,8 +19,8 @@ pub(crate) fn default_memory_max(usual: u64) -> u64 {
 /// has chosen.
 ///
 /// # Errors
-/// A message for the user if the host is too small for any node.
-pub(crate) fn fit(config: &mut Config, sources: &mut [RawSetting]) -> Result<Vec<String>, String> {
+/// The host is too small for any node.
+pub(crate) fn fit(config: &mut Config, sources: &mut [RawSetting]) -> Result<Vec<String>, ConfigError> {
     config.host = HostLimits {
         memory_bytes: quorate_node::system_memory_bytes().into_iter().chain(cgroup::memory_limit()).min(),
         volume_bytes: quorate_node::storage::volume_bytes(&config.data_dir),

@@ -9,7 +9,7 @@ use quorate_cli_base::error::{Failure, Subject};
 use quorate_cli_base::output::confirm_unless;
 use quorate_cli_base::text_format::{Table, format_bytes};
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
-use quorate_common::config::units;
+use quorate_common::config::{ConfigError, units};
 use quorate_common::namespace::{
     EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
 };
@@ -154,29 +154,31 @@ fn format_limit(max: Option<u64>, show: impl Fn(u64) -> String) -> String {
 }
 
 /// Parses a duration and returns it in milliseconds. `0` needs no unit.
-fn milliseconds(text: &str) -> Result<u64, String> {
+fn milliseconds(text: &str) -> Result<u64, units::ParseError> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
 /// Parses `--db`. A higher number would use up all automatic numbers below it, so only a restore asks for
 /// one.
-fn numbered_database(text: &str) -> Result<u16, String> {
+fn numbered_database(text: &str) -> Result<u16, ConfigError> {
     text.parse().ok().filter(|db| *db < NUMBERED_NAMESPACES).ok_or_else(|| {
-        format!(
+        ConfigError::new(format!(
             "expected 0 to {}; higher numbers are assigned automatically, so omit --db to get one",
             NUMBERED_NAMESPACES - 1
-        )
+        ))
     })
 }
 
 /// Parses a memory quota. `0` means unlimited.
-fn memory_quota(text: &str) -> Result<u64, String> {
+fn memory_quota(text: &str) -> Result<u64, ConfigError> {
     let bytes = units::size(text)?;
     if bytes == 0 || bytes >= MEMORY_QUOTA_MIN {
         return Ok(bytes);
     }
     let number = text.trim_end_matches(char::is_alphabetic).trim();
-    Err(format!("{bytes} bytes is below the minimum of 1MiB; did you mean {number}MiB or {number}GiB?"))
+    Err(ConfigError::new(format!(
+        "{bytes} bytes is below the minimum of 1MiB; did you mean {number}MiB or {number}GiB?"
+    )))
 }
 
 /// Returns the flag and value of each setting that is set, except for the quotas and the eviction policy.
@@ -225,7 +227,7 @@ mod tests {
 
     #[test]
     fn tiny_memory_quota_is_refused_with_a_suggestion() {
-        assert!(memory_quota("4").unwrap_err().ends_with("did you mean 4MiB or 4GiB?"));
+        assert!(memory_quota("4").unwrap_err().to_string().ends_with("did you mean 4MiB or 4GiB?"));
         assert_eq!((memory_quota("0"), memory_quota("1MiB")), (Ok(0), Ok(1 << 20)));
     }
 
@@ -251,7 +253,7 @@ mod tests {
     fn automatic_database_numbers_cannot_be_chosen() {
         assert_eq!(numbered_database("1023"), Ok(1023));
         for refused in ["1024", "11023", "99999"] {
-            assert!(numbered_database(refused).unwrap_err().contains("omit --db"), "{refused}");
+            assert!(numbered_database(refused).unwrap_err().to_string().contains("omit --db"), "{refused}");
         }
     }
 }

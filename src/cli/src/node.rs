@@ -1,4 +1,4 @@
-//! `quorate node`: lists, adds, drains and removes nodes, and tells whether one may stop.
+//! `quorate node`: lists, adds, drains and removes nodes, and reports whether one may stop.
 
 use std::time::Duration;
 

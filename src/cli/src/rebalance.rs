@@ -176,16 +176,23 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
 /// it without having happened.
 #[derive(Debug, Default)]
 struct MoveTracker {
-    /// The kind, group and node of each move that was planned, with the group's number of slots at that time.
-    pending: BTreeMap<(String, u32, Option<u64>), u32>,
+    /// Each move that was planned, with its group's number of slots at that time.
+    pending: BTreeMap<PlannedMove, u32>,
     completed: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PlannedMove {
+    kind: String,
+    group: u32,
+    node: Option<u64>,
 }
 
 impl MoveTracker {
     fn observe(&mut self, plan: &[MoveView], groups: &[GroupSummary]) {
         let group_of = |id| groups.iter().find(|group| group.id == id);
         let before = self.pending.len();
-        self.pending.retain(|(kind, id, node), slots| {
+        self.pending.retain(|PlannedMove { kind, group: id, node }, slots| {
             let is_planned =
                 plan.iter().any(|next| (&next.kind, next.group, next.node) == (kind, *id, *node));
             is_planned || !group_of(*id).is_some_and(|group| is_in_effect(kind, *node, *slots, group))
@@ -195,7 +202,8 @@ impl MoveTracker {
             if let Some(group) = group_of(next.group)
                 && !is_in_effect(&next.kind, next.node, group.slots, group)
             {
-                self.pending.entry((next.kind.clone(), next.group, next.node)).or_insert(group.slots);
+                let planned = PlannedMove { kind: next.kind.clone(), group: next.group, node: next.node };
+                self.pending.entry(planned).or_insert(group.slots);
             }
         }
     }

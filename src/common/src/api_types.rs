@@ -767,6 +767,10 @@ pub enum ContentTypeError {
 
 /// Returns the content type for a value sent with this `Content-Type`. The value's bytes are stored
 /// unchanged.
+///
+/// # Errors
+/// [`ContentTypeError::Type`] if the media type is malformed or too long, and [`ContentTypeError::Json`] if
+/// it is `application/json` but the value is not JSON.
 pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content, ContentTypeError> {
     let Some(content_type) = content_type else { return Ok(Content::Octets) };
     let media_type = std::str::from_utf8(content_type).map_err(|_| ContentTypeError::Type)?.trim();

@@ -83,7 +83,11 @@ impl IdempotencyKey {
     fn digest_of(&self, command: &Command) -> u128 {
         let mut encoded = Vec::new();
         match &self.arguments {
-            Some(arguments) => arguments.iter().for_each(|argument| put_bytes(&mut encoded, argument)),
+            Some(arguments) => {
+                for argument in arguments.iter() {
+                    put_bytes(&mut encoded, argument);
+                }
+            }
             None => command.put(&mut encoded),
         }
         let digest = Sha256::digest(&encoded);

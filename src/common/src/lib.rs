@@ -9,7 +9,7 @@
 //! | [`api_types`] | The JSON types of the admin API |
 //! | [`health`] | The health of a group and of the cluster |
 //! | [`idempotency`] | The conversion of a write to an idempotent one |
-//! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and counters with a copy per thread |
+//! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and per-thread counters |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
 //! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
 //! | [`batching`] | Batches, in which concurrent requests share one execution |

@@ -71,7 +71,7 @@ impl DemoPlan {
     }
 
     pub(super) fn secured(mut self, certs: PathBuf) -> Self {
-        for node in self.nodes.iter_mut() {
+        for node in &mut self.nodes {
             node.scheme = "https";
         }
         Self { certs: Some(certs), ..self }

@@ -114,8 +114,9 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
         }
         return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
     }
-    let endpoints: Result<Vec<String>, String> = args.to.split(',').map(parse_endpoint).collect();
-    let endpoints = endpoints.map_err(|error| Failure::usage("Invalid --to", error).hint(KAFKA))?;
+    let endpoints: Result<Vec<String>, _> = args.to.split(',').map(parse_endpoint).collect();
+    let endpoints =
+        endpoints.map_err(|error| Failure::usage("Invalid --to", error.to_string()).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(namespace);
     let mirror = Mirror::new(from, to, &args.prefix).await.map_err(read_failed)?;
     running.lock().push(mirror.stats().clone());

@@ -3,6 +3,8 @@
 //! A directive that restricts access is mapped or refused, and never unnecessary. An unknown one is refused,
 //! because it might.
 
+use anyhow::anyhow;
+
 /// What becomes of a directive.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome {
@@ -12,7 +14,7 @@ pub(super) enum Outcome {
     Unnecessary(&'static str),
     /// It has no effect, although its user may rely on one, so the node warns.
     Ignored {
-        /// The values that ask for no effect. With one of them, the directive is unnecessary.
+        /// The values that request no effect. With one of them, the directive is unnecessary.
         unless: &'static [&'static str],
         /// What does not happen, and what to do instead.
         warning: &'static str,
@@ -30,7 +32,7 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy)]
 pub(super) enum Mapping {
     /// Its one argument is converted to the text of this setting. `None` leaves the setting at its default.
-    Value(&'static str, fn(&str) -> Result<Option<String>, String>),
+    Value(&'static str, fn(&str) -> anyhow::Result<Option<String>>),
     /// The settings that it contributes to also depend on other directives, so `translation.rs` has its rule.
     Combined(
         #[cfg_attr(not(test), expect(dead_code, reason = "only the reference shows them"))] &'static str,
@@ -57,7 +59,7 @@ pub(super) fn outcome_of(name: &str) -> Option<Outcome> {
 const fn mapped(
     names: &'static str,
     setting: &'static str,
-    convert: fn(&str) -> Result<Option<String>, String>,
+    convert: fn(&str) -> anyhow::Result<Option<String>>,
 ) -> Row {
     Row { names, outcome: Outcome::Mapped(Mapping::Value(setting, convert)) }
 }
@@ -293,49 +295,49 @@ pub(super) const DIRECTIVES: &[Row] = &[
     ),
 ];
 
-fn text(value: &str) -> Result<Option<String>, String> {
+fn text(value: &str) -> anyhow::Result<Option<String>> {
     Ok((!value.is_empty()).then(|| value.to_owned()))
 }
 
-fn keyword(value: &str) -> Result<Option<String>, String> {
+fn keyword(value: &str) -> anyhow::Result<Option<String>> {
     Ok(Some(value.to_ascii_lowercase()))
 }
 
 /// Redis's 0 stands for no limit or no value, and so for the default.
-fn unless_zero(value: &str) -> Result<Option<String>, String> {
+fn unless_zero(value: &str) -> anyhow::Result<Option<String>> {
     let is_zero = value.trim_end_matches(char::is_alphabetic).parse::<u64>() == Ok(0);
     Ok((!is_zero).then(|| value.to_owned()))
 }
 
-fn seconds(value: &str) -> Result<Option<String>, String> {
-    let seconds: u64 = value.parse().map_err(|_| format!("`{value}` is not a number of seconds"))?;
+fn seconds(value: &str) -> anyhow::Result<Option<String>> {
+    let seconds: u64 = value.parse().map_err(|_| anyhow!("`{value}` is not a number of seconds"))?;
     Ok(Some(format!("{seconds}s")))
 }
 
 /// `local` becomes `no`, because Quorate cannot limit the command to local clients.
-fn debug_command(value: &str) -> Result<Option<String>, String> {
+fn debug_command(value: &str) -> anyhow::Result<Option<String>> {
     keyword(if value.eq_ignore_ascii_case("local") { "no" } else { value })
 }
 
 /// Redis's default is above the largest value that Quorate stores.
-fn value_max(value: &str) -> Result<Option<String>, String> {
+fn value_max(value: &str) -> anyhow::Result<Option<String>> {
     let bytes = quorate_common::config::units::size(value)?;
     Ok((bytes < quorate_base::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
 }
 
 /// Redis counts microseconds, and disables the log with a negative number.
-fn slow_log(value: &str) -> Result<Option<String>, String> {
-    let micros: i64 = value.parse().map_err(|_| format!("`{value}` is not a number of microseconds"))?;
+fn slow_log(value: &str) -> anyhow::Result<Option<String>> {
+    let micros: i64 = value.parse().map_err(|_| anyhow!("`{value}` is not a number of microseconds"))?;
     let ms = u64::try_from(micros).map_or(0, |micros| micros.div_ceil(1000).max(1));
     Ok(Some(format!("{ms}ms")))
 }
 
-fn log_level(value: &str) -> Result<Option<String>, String> {
+fn log_level(value: &str) -> anyhow::Result<Option<String>> {
     match value.to_ascii_lowercase().as_str() {
         "debug" => keyword("debug"),
         "verbose" | "notice" => Ok(None),
         "warning" => keyword("warn"),
         "nothing" => keyword("off"),
-        _ => Err(format!("`{value}` is not debug, verbose, notice, warning or nothing")),
+        _ => Err(anyhow!("`{value}` is not debug, verbose, notice, warning or nothing")),
     }
 }

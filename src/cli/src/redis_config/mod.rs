@@ -47,7 +47,7 @@ pub(crate) struct FromRedisArgs {
 /// Runs the binary as `redis-server`.
 pub(crate) fn run_server() -> Result<(), Failure> {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
-    let arguments = arguments.map_err(|_| invalid_config("an argument is not UTF-8".to_owned()))?;
+    let arguments = arguments.map_err(|_| invalid_config("an argument is not UTF-8"))?;
     match arguments.first().map(String::as_str) {
         Some("-v" | "--version") => version_and_docs::version(Output::new(Format::Table)),
         Some("-h" | "--help") => Ok(Output::new(Format::Table).line(SERVER_HELP)?),
@@ -70,7 +70,7 @@ pub(crate) fn read(file: Option<&Path>, arguments: &[String]) -> Result<Translat
         reader.read_command_line(arguments)?;
         translation::translate(&reader.directives)
     };
-    translate().map_err(|detail| Failure::usage("Invalid Redis configuration", detail))
+    translate().map_err(|error| Failure::usage("Invalid Redis configuration", error.to_string()))
 }
 
 /// Prints the configuration file that is equivalent to the arguments of `redis-server`. It contains their

@@ -6,6 +6,7 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, anyhow, bail};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::parse::split_arguments;
 
@@ -41,7 +42,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Reads the arguments of `redis-server`: a file, `-` for the standard input, and flags. Each is
     /// optional.
-    pub(super) fn read_command_line(&mut self, mut arguments: &[String]) -> Result<(), String> {
+    pub(super) fn read_command_line(&mut self, mut arguments: &[String]) -> anyhow::Result<()> {
         if let [file, rest @ ..] = arguments
             && !file.starts_with('-')
         {
@@ -53,7 +54,7 @@ impl Reader {
                 let mut text = Vec::new();
                 std::io::stdin()
                     .read_to_end(&mut text)
-                    .map_err(|error| format!("cannot read stdin: {error}"))?;
+                    .map_err(|error| anyhow!("cannot read stdin: {error}"))?;
                 self.read_text(&text, "stdin")?;
                 self.read_flags(flags)
             }
@@ -61,7 +62,7 @@ impl Reader {
         }
     }
 
-    fn read_flags(&mut self, arguments: &[String]) -> Result<(), String> {
+    fn read_flags(&mut self, arguments: &[String]) -> anyhow::Result<()> {
         const POSITION: &str = "command line";
         let mut flags: Vec<Vec<String>> = Vec::new();
         for argument in arguments {
@@ -74,7 +75,7 @@ impl Reader {
                 None => {
                     let flag = flags
                         .last_mut()
-                        .ok_or("expected a configuration file first, and then flags such as --port 6379")?;
+                        .context("expected a configuration file first, and then flags such as --port 6379")?;
                     flag.push(argument.clone());
                 }
             }
@@ -82,13 +83,13 @@ impl Reader {
         flags.into_iter().try_for_each(|words| self.add(words, POSITION.to_owned()))
     }
 
-    pub(super) fn read_file(&mut self, path: &Path) -> Result<(), String> {
-        let text = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    pub(super) fn read_file(&mut self, path: &Path) -> anyhow::Result<()> {
+        let text = std::fs::read(path).map_err(|error| anyhow!("cannot read {}: {error}", path.display()))?;
         self.read_text(&text, &path.display().to_string())
     }
 
     /// Reads lines of directives. `source` names them in messages.
-    pub(super) fn read_text(&mut self, text: &[u8], source: &str) -> Result<(), String> {
+    pub(super) fn read_text(&mut self, text: &[u8], source: &str) -> anyhow::Result<()> {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if !line.trim_ascii().starts_with(b"#") {
                 let position = format!("{source}:{}", index + 1);
@@ -98,7 +99,7 @@ impl Reader {
         Ok(())
     }
 
-    fn add(&mut self, mut arguments: Vec<String>, position: String) -> Result<(), String> {
+    fn add(&mut self, mut arguments: Vec<String>, position: String) -> anyhow::Result<()> {
         if arguments.is_empty() {
             return Ok(());
         }
@@ -108,18 +109,16 @@ impl Reader {
             ("dir", [dir]) => self.dir.push(dir),
             ("include", [pattern]) => {
                 self.include(&self.dir.join(pattern))
-                    .map_err(|reason| format!("{}: {reason}", directive.describe()))?;
+                    .map_err(|reason| anyhow!("{}: {reason}", directive.describe()))?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn include(&mut self, pattern: &Path) -> Result<(), String> {
+    fn include(&mut self, pattern: &Path) -> anyhow::Result<()> {
         if self.include_depth == REDIS_INCLUDE_DEPTH_MAX {
-            return Err(format!(
-                "more than {REDIS_INCLUDE_DEPTH_MAX} files are nested; does one include itself?"
-            ));
+            bail!("more than {REDIS_INCLUDE_DEPTH_MAX} files are nested; does one include itself?");
         }
         self.include_depth += 1;
         for path in matching_files(pattern)? {
@@ -130,26 +129,24 @@ impl Reader {
     }
 }
 
-fn split(line: &[u8], position: &str) -> Result<Vec<String>, String> {
-    let words = split_arguments(line).ok_or_else(|| format!("{position}: unbalanced quotes"))?;
+fn split(line: &[u8], position: &str) -> anyhow::Result<Vec<String>> {
+    let words = split_arguments(line).ok_or_else(|| anyhow!("{position}: unbalanced quotes"))?;
     let text = |word: &[u8]| {
-        String::from_utf8(word.to_vec()).map_err(|_| format!("{position}: a value is not UTF-8"))
+        String::from_utf8(word.to_vec()).map_err(|_| anyhow!("{position}: a value is not UTF-8"))
     };
     words.iter().map(|word| text(word)).collect()
 }
 
 /// Expands the wildcards in the last component of a path, in alphabetical order.
-fn matching_files(pattern: &Path) -> Result<Vec<PathBuf>, String> {
+fn matching_files(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let has_wildcard = |path: &Path| path.to_string_lossy().contains(['*', '?', '[']);
     let (true, Some(dir), Some(name)) = (has_wildcard(pattern), pattern.parent(), pattern.file_name()) else {
         return Ok(vec![pattern.to_owned()]);
     };
     if has_wildcard(dir) {
-        return Err(
-            "only the name of the file may have wildcards; use one include for each directory".to_owned()
-        );
+        bail!("only the name of the file may have wildcards; use one include for each directory");
     }
-    let unreadable = |error: std::io::Error| format!("cannot read {}: {error}", dir.display());
+    let unreadable = |error: std::io::Error| anyhow!("cannot read {}: {error}", dir.display());
     let entries = match std::fs::read_dir(Path::new(".").join(dir)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(unreadable)?,

@@ -10,7 +10,7 @@ use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
 use super::*;
 
 /// Translates a file and flags. `|` separates the flags and their values.
-fn translate(file: &str, flags: &str) -> Result<Translation, String> {
+fn translate(file: &str, flags: &str) -> anyhow::Result<Translation> {
     let mut reader = Reader::default();
     reader.read_text(file.as_bytes(), "redis.conf")?;
     reader.read_command_line(&flags.split_terminator('|').map(str::to_owned).collect::<Vec<_>>())?;
@@ -23,7 +23,7 @@ fn config(file: &str, flags: &str) -> Config {
 }
 
 fn error(file: &str, flags: &str) -> String {
-    translate(file, flags).err().expect("the start is stopped")
+    translate(file, flags).err().expect("the start is stopped").to_string()
 }
 
 fn resp(file: &str) -> Option<String> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
+use anyhow::{Context as _, anyhow, bail};
 use quorate_common::config::load::{Origin, RawSetting};
 use quorate_common::config::settings::SETTINGS;
 use quorate_common::config::spelling::closest;
@@ -39,7 +40,7 @@ pub(crate) struct Translation {
 ///
 /// # Errors
 /// A message that names every directive that stops the start.
-pub(super) fn translate(directives: &[Directive]) -> Result<Translation, String> {
+pub(super) fn translate(directives: &[Directive]) -> anyhow::Result<Translation> {
     let mut translator = Translator { directives, translation: Translation::default() };
     for (name, text) in REDIS_DEFAULTS {
         translator.set(name, Some(text.to_owned()), None);
@@ -57,8 +58,12 @@ pub(super) fn translate(directives: &[Directive]) -> Result<Translation, String>
         Translator::users,
         Translator::disabled_commands,
     ];
-    problems.extend(rules.into_iter().filter_map(|rule| rule(&mut translator).err()));
-    if problems.is_empty() { Ok(translator.translation) } else { Err(problems.join("\n")) }
+    for rule in rules {
+        if let Err(problem) = rule(&mut translator) {
+            problems.push(problem.to_string());
+        }
+    }
+    if problems.is_empty() { Ok(translator.translation) } else { Err(anyhow!(problems.join("\n"))) }
 }
 
 struct Translator<'a> {
@@ -67,8 +72,8 @@ struct Translator<'a> {
 }
 
 impl<'a> Translator<'a> {
-    fn apply(&mut self, directive: &Directive) -> Result<(), String> {
-        match outcome_of(&directive.name).ok_or_else(|| unknown(&directive.name))? {
+    fn apply(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        match outcome_of(&directive.name).with_context(|| unknown(&directive.name))? {
             Outcome::Mapped(Mapping::Value(setting, convert)) => {
                 let [value] = &directive.arguments[..] else { return Err(wrong_count(directive)) };
                 self.set(setting, convert(value)?, Some(directive));
@@ -81,7 +86,7 @@ impl<'a> Translator<'a> {
             }
             // A flag without its value takes the next flag for it, which may be --requirepass.
             _ if directive.arguments.first().is_some_and(|value| value.starts_with("--")) => {
-                return Err("its value is missing, or looks like a flag".to_owned());
+                bail!("its value is missing, or looks like a flag");
             }
             Outcome::Unnecessary(reason) => self.skip(directive, reason),
             Outcome::Ignored { unless, .. } | Outcome::Refused { unless, .. }
@@ -93,7 +98,7 @@ impl<'a> Translator<'a> {
                 self.translation.warnings.push(format!("{} has no effect: {warning}", directive.describe()));
             }
             Outcome::Refused { alternative, .. } => {
-                return Err(format!("Quorate does not support this; {alternative}"));
+                bail!("Quorate does not support this; {alternative}");
             }
         }
         Ok(())
@@ -139,8 +144,8 @@ impl<'a> Translator<'a> {
     }
 
     /// Returns an error about the directive in effect.
-    fn problem(&self, name: &'static str, reason: &str) -> String {
-        format!("{}: {reason}", self.last(name).map_or(name.to_owned(), Directive::describe))
+    fn problem(&self, name: &'static str, reason: &str) -> anyhow::Error {
+        anyhow!("{}: {reason}", self.last(name).map_or(name.to_owned(), Directive::describe))
     }
 
     /// Returns the directory against which Redis resolves relative paths.
@@ -153,12 +158,12 @@ impl<'a> Translator<'a> {
         self.set(setting, path, self.last(name));
     }
 
-    fn port(&self, name: &'static str, default: u16) -> Result<u16, String> {
+    fn port(&self, name: &'static str, default: u16) -> anyhow::Result<u16> {
         let Some(text) = self.value(name) else { return Ok(default) };
         text.parse().map_err(|_| self.problem(name, &format!("`{text}` is not a port from 0 to 65535")))
     }
 
-    fn address(&mut self) -> Result<(), String> {
+    fn address(&mut self) -> anyhow::Result<()> {
         let (port, directive) = match (self.port("port", PORT_DEFAULT)?, self.port("tls-port", 0)?) {
             (port, 0) => (port, "port"),
             (0, port) => {
@@ -192,7 +197,7 @@ impl<'a> Translator<'a> {
     }
 
     /// Returns the addresses of `bind` that no wildcard among them covers, each with whether it is optional.
-    fn bind_addresses(&self) -> Result<Vec<(IpAddr, bool)>, String> {
+    fn bind_addresses(&self) -> anyhow::Result<Vec<(IpAddr, bool)>> {
         let default = [BIND_DEFAULT.to_owned()];
         let arguments = self.last("bind").map_or(&default[..], |bind| &bind.arguments);
         let mut given = Vec::new();
@@ -219,7 +224,7 @@ impl<'a> Translator<'a> {
         Ok(addresses)
     }
 
-    fn tls(&mut self) -> Result<(), String> {
+    fn tls(&mut self) -> anyhow::Result<()> {
         // Without a certificate, the port would be unencrypted.
         if self.value("tls-cert-file").is_none() {
             return Err(self.problem("tls-port", "it needs tls-cert-file and tls-key-file"));
@@ -237,7 +242,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    fn paths(&mut self) -> Result<(), String> {
+    fn paths(&mut self) -> anyhow::Result<()> {
         if let Some(dir) = self.last("dir") {
             self.set("data-dir", Some(self.dir().display().to_string()), Some(dir));
         }
@@ -247,7 +252,7 @@ impl<'a> Translator<'a> {
     }
 
     /// The files that Redis would load are imported. The others may be much older.
-    fn import_files(&mut self) -> Result<(), String> {
+    fn import_files(&mut self) -> anyhow::Result<()> {
         let names = ["dbfilename", "appenddirname", "appendfilename"];
         if let Some(name) =
             names.into_iter().find(|name| self.value(name).is_some_and(|file| file.contains(',')))
@@ -268,7 +273,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    fn disabled_commands(&mut self) -> Result<(), String> {
+    fn disabled_commands(&mut self) -> anyhow::Result<()> {
         let mut names = Vec::new();
         for directive in self.all("rename-command") {
             match &directive.arguments[..] {
@@ -276,7 +281,7 @@ impl<'a> Translator<'a> {
                 _ => {
                     let reason = "a command cannot get another name; disable it with the name \"\", or deny it with an \
                         ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`, and allow it to another user";
-                    return Err(format!("{}: {reason}", directive.describe()));
+                    bail!("{}: {reason}", directive.describe());
                 }
             }
         }
@@ -285,7 +290,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    fn users(&mut self) -> Result<(), String> {
+    fn users(&mut self) -> anyhow::Result<()> {
         let mut lines = String::new();
         for directive in self.all("user") {
             // An ACL file has no quotes, so such an argument would become several rules.
@@ -294,7 +299,7 @@ impl<'a> Translator<'a> {
             if directive.arguments.iter().any(|rule| rule.contains(char::is_whitespace) && !is_selector(rule))
             {
                 let reason = "a rule contains a space; give such a password as its SHA-256 hash, #HASH";
-                return Err(format!("{}: {reason}", directive.describe()));
+                bail!("{}: {reason}", directive.describe());
             }
             lines += &format!("user {}\n", directive.arguments.join(" "));
         }
@@ -317,8 +322,8 @@ fn resolve(host: &str) -> Option<IpAddr> {
     }
 }
 
-fn wrong_count(directive: &Directive) -> String {
-    format!("expected one value, but found {}", directive.arguments.len())
+fn wrong_count(directive: &Directive) -> anyhow::Error {
+    anyhow!("expected one value, but found {}", directive.arguments.len())
 }
 
 fn unknown(name: &str) -> String {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output;
 use quorate_common::config::settings::{LogFormat, Settings};
-use quorate_common::trace::log_filter;
+use quorate_common::trace::log_filter::{self, LogFilterError};
 use tokio::runtime::Handle;
 use tracing::Level;
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -39,7 +39,7 @@ impl SpanExporter {
 /// Starts the log on stderr, and starts to send spans if the settings say so. The caller must stop the
 /// exporter at the end.
 pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<SpanExporter>, Failure> {
-    let filter = parse(&settings.log).map_err(|error| Failure::usage("Invalid --log", error))?;
+    let filter = parse(&settings.log).map_err(|error| Failure::usage("Invalid --log", error.to_string()))?;
     let (filter, handle) = reload::Layer::new(filter);
     let (exporter, spans) = export(settings, runtime)?.unzip();
     let lines = lines(settings.log_format).with_filter(filter).boxed();
@@ -47,7 +47,7 @@ pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<Span
     tracing_subscriber::registry().with(sinks).init();
     log_filter::register(&settings.log, move |text| {
         let filter = parse(text)?;
-        handle.reload(filter).map_err(|error| error.to_string())
+        handle.reload(filter).map_err(|error| LogFilterError::Invalid(error.to_string()))
     });
     Ok(exporter)
 }
@@ -64,9 +64,10 @@ fn export(_settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporte
     Ok(None)
 }
 
-fn parse(filter: &str) -> Result<Targets, String> {
+fn parse(filter: &str) -> Result<Targets, LogFilterError> {
     log_filter::validate(filter)?;
-    let targets: Targets = filter.parse().map_err(|error: ParseError| error.to_string())?;
+    let targets: Targets =
+        filter.parse().map_err(|error: ParseError| LogFilterError::Invalid(error.to_string()))?;
     // openraft floods the log at the other levels, so it stays quiet unless the filter names it.
     let names_openraft = targets.iter().any(|(target, _)| target == OPENRAFT);
     if names_openraft || !targets.would_enable(OPENRAFT, &Level::ERROR) {

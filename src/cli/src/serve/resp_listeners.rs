@@ -142,7 +142,7 @@ impl RespServing {
 
 /// Also resolves if the sender of the stop signal was dropped.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
-    drop(stopping.wait_for(|stop| *stop).await);
+    let _ = stopping.wait_for(|stop| *stop).await;
 }
 
 fn cannot_listen(address: SocketAddr, flag: &str) -> String {

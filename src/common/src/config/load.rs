@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_util::redact::redact_url;
 
+use super::ConfigError;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::spelling::closest;
 
@@ -110,6 +111,9 @@ pub fn load(
 /// Reads the settings as [`load`] does, on top of those that were translated from Redis's configuration. Also
 /// returns the text and source of each setting, in the order of [`SETTINGS`]. The text of a secret is
 /// [`HIDDEN`].
+///
+/// # Errors
+/// As for [`load`]. An invalid value in `from_redis` is a [`LoadError::Value`] too.
 pub fn load_with_origins(
     from_redis: &[RawSetting],
     file: Option<&Path>,
@@ -161,7 +165,7 @@ fn apply(
     setting.apply(settings, text).map_err(|reason| {
         // The error quotes the value, so parse it again with credentials masked. It fails the same way.
         let masked = setting.apply(&mut Settings::default(), &redact_url(text));
-        LoadError::Value { from: from(), reason: masked.err().unwrap_or(reason) }
+        LoadError::Value { from: from(), reason: masked.err().unwrap_or(reason).into() }
     })
 }
 
@@ -177,7 +181,8 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
             let reason = format!("{} is set twice, under two names; remove one", setting.name);
             return Err(LoadError::Value { from: from(), reason });
         }
-        let text = as_text(value).map_err(|reason| LoadError::Value { from: from(), reason })?;
+        let text =
+            as_text(value).map_err(|reason| LoadError::Value { from: from(), reason: reason.into() })?;
         apply(setting, settings, &text, from)?;
         (raw.text, raw.origin) = (Some(text), Origin::File(path.to_owned()));
     }
@@ -246,7 +251,7 @@ fn unknown_suffix(name: &str) -> Option<&str> {
     (!is_injected && !known.any(|flag| as_suffix(flag) == suffix)).then_some(suffix)
 }
 
-fn as_text(value: &toml::Value) -> Result<String, String> {
+fn as_text(value: &toml::Value) -> Result<String, ConfigError> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),
         toml::Value::Integer(number) => Ok(number.to_string()),
@@ -255,9 +260,10 @@ fn as_text(value: &toml::Value) -> Result<String, String> {
             let items: Result<Vec<_>, _> = items.iter().map(as_text).collect();
             Ok(items?.join(","))
         }
-        other => {
-            Err(format!("expected a string, an integer, a boolean or an array, found a {}", other.type_str()))
-        }
+        other => Err(ConfigError::new(format!(
+            "expected a string, an integer, a boolean or an array, found a {}",
+            other.type_str()
+        ))),
     }
 }
 

@@ -3,6 +3,7 @@
 //! [`settings`] defines every setting once. [`load`] merges the sources. [`validation`] rejects invalid
 //! configurations. [`online`] applies the values that were set for the whole cluster while it runs.
 
+mod error;
 pub mod load;
 pub mod node_defaults;
 pub mod online;
@@ -18,6 +19,7 @@ pub mod validation;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+pub use error::ConfigError;
 use quorate_base::NodeId;
 pub use read_consistency::{Consistency, ParseConsistencyError};
 pub use secret::Secret;

@@ -10,7 +10,7 @@ use std::ops::Range;
 use quorate_base::NodeId;
 use quorate_util::random;
 
-use super::Config;
+use super::{Config, ConfigError};
 
 /// The identity that a data directory contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,14 +29,14 @@ const AUTO_IDS: Range<NodeId> = 100_000_000..1_000_000_000;
 /// Sets the id and the expected number of nodes, unless `is_given` says that the user chose them.
 ///
 /// # Errors
-/// A message for the user if the node needs `--id`, or must not have it.
+/// The node needs `--id` and has none, or has both `--id` and `--auto-id`.
 pub fn apply(
     config: &mut Config,
     is_given: impl Fn(&str) -> bool,
     stored: Option<StoredNode>,
-) -> Result<(), String> {
+) -> Result<(), ConfigError> {
     if config.auto_id && is_given("id") {
-        return Err("--id and --auto-id exclude each other; remove one of them".to_owned());
+        return Err(ConfigError::new("--id and --auto-id exclude each other; remove one of them"));
     }
     // Such a directory was created in order to join other nodes, so omitting the flags must not split it off.
     let was_joining =
@@ -48,12 +48,12 @@ pub fn apply(
         let is_alone = config.seeds.is_empty() && config.bootstrap_expect == 1;
         let new_id = is_alone.then_some(SINGLE_NODE_ID).or_else(|| config.auto_id.then(random_id));
         config.id = stored.map(|node| node.id).or(new_id).ok_or_else(|| {
-            format!(
+            ConfigError::new(format!(
                 "--id is required: {} contains no node yet, and with --seeds or --bootstrap-expect this node will \
                  be one of several. Choose a number that no node of the cluster has ever had, such as --id 2; \
                  restarts read it from the data directory",
                 config.data_dir.display()
-            )
+            ))
         })?;
     }
     Ok(())
@@ -69,7 +69,7 @@ mod tests {
     use crate::config::load::load;
 
     /// Returns the id and the expected number of nodes.
-    fn resolve(flags: &[(&str, &str)], stored: Option<StoredNode>) -> Result<(NodeId, usize), String> {
+    fn resolve(flags: &[(&str, &str)], stored: Option<StoredNode>) -> Result<(NodeId, usize), ConfigError> {
         let flag = |name: &str| flags.iter().find(|flag| flag.0 == name).map(|flag| flag.1.to_owned());
         let mut config = load(None, |_| None, flag).unwrap().node;
         apply(&mut config, |name| flag(name).is_some(), stored)?;
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn node_that_expects_peers_needs_an_id_only_at_its_first_start() {
         for flag in [("seeds", "a:1"), ("bootstrap-expect", "0")] {
-            assert!(resolve(&[flag], None).unwrap_err().starts_with("--id is required"));
+            assert!(resolve(&[flag], None).unwrap_err().to_string().starts_with("--id is required"));
             assert_eq!(resolve(&[flag], Some(StoredNode { id: 3, in_cluster: true })), Ok((3, 0)));
         }
     }

@@ -14,6 +14,7 @@ use super::load::similar_setting;
 use super::settings::{SETTINGS, Setting, Settings};
 use super::units::{format_bytes, format_duration, format_size};
 use super::validation::problems;
+use crate::config::ConfigError;
 use crate::config::resource_plan::MemoryPlan;
 
 /// The value of a setting on some nodes.
@@ -75,26 +76,29 @@ impl Setting {
     /// Returns the online setting with this name.
     ///
     /// # Errors
-    /// A message for the user if there is none.
-    pub fn online(name: &str) -> Result<&'static Self, String> {
+    /// No setting has this name, or the setting needs a restart.
+    pub fn online(name: &str) -> Result<&'static Self, ConfigError> {
         match SETTINGS.iter().find(|setting| setting.name == name || setting.redis_name() == Some(name)) {
             Some(setting) if setting.is_online() => Ok(setting),
-            Some(_) => Err(format!("{name} needs a restart: change it in the configuration of each node")),
-            None => Err(match similar_setting(name) {
+            Some(_) => Err(ConfigError::new(format!(
+                "{name} needs a restart: change it in the configuration of each node"
+            ))),
+            None => Err(ConfigError::new(match similar_setting(name) {
                 Some(similar) => format!("there is no setting `{name}`; did you mean `{}`?", similar.name),
                 None => format!("there is no setting `{name}`; `quorate config show` lists all"),
-            }),
+            })),
         }
     }
 
     /// Parses a value for the cluster. Returns a configuration that has it, and its normal form.
     ///
     /// # Errors
-    /// A message for the user if the text is no such value.
-    pub fn parse_online(&self, text: &str) -> Result<(Config, String), String> {
+    /// The text is not a valid value of this setting.
+    pub fn parse_online(&self, text: &str) -> Result<(Config, String), ConfigError> {
         let mut settings = Settings::default();
         settings.node.id = 1;
-        self.apply(&mut settings, text).map_err(|reason| format!("{}: {reason}", self.name))?;
+        self.apply(&mut settings, text)
+            .map_err(|reason| ConfigError::new(format!("{}: {reason}", self.name)))?;
         let text = render_of(self.name).map_or_else(|| text.to_owned(), |render| render(&settings.node));
         Ok((settings.node, text))
     }
@@ -103,9 +107,9 @@ impl Setting {
 /// Checks that a configuration from [`Setting::parse_online`] is within the valid ranges.
 ///
 /// # Errors
-/// A message for the user.
-pub fn check_ranges(config: &Config) -> Result<(), String> {
-    problems(config).first().map_or(Ok(()), |problem| Err(problem.trim_start_matches('-').to_owned()))
+/// A value is out of range. Only the first problem is reported.
+pub fn check_ranges(config: &Config) -> Result<(), ConfigError> {
+    problems(config).first().map_or(Ok(()), |problem| Err(ConfigError::new(problem.trim_start_matches('-'))))
 }
 
 /// What a node can provide. Its own settings are always possible.
@@ -141,16 +145,16 @@ impl Capacity {
     /// Checks that a node can honour the value that `config` has for the setting `name`.
     ///
     /// # Errors
-    /// A message for the user.
-    pub fn check(&self, node: NodeId, name: &str, config: &Config) -> Result<(), String> {
+    /// The value exceeds the node's memory or its limit of open files.
+    pub fn check(&self, node: NodeId, name: &str, config: &Config) -> Result<(), ConfigError> {
         let plan = self.plan(None);
         let too_large = |bytes: u64, most: u64| {
             let bytes = format_size(bytes);
             let most = format_bytes(most);
-            Err(format!(
+            Err(ConfigError::new(format!(
                 "{name} {bytes} does not fit into the memory of node {node}, which allows at most {most}; choose a \
                  lower value, or give the node more memory"
-            ))
+            )))
         };
         match name {
             MEMORY_MAX if config.memory_max > plan.data_bytes_max => {
@@ -159,11 +163,13 @@ impl Capacity {
             "client-memory-max" if config.client_memory_max > plan.client_bytes_max => {
                 too_large(config.client_memory_max, plan.client_bytes_max)
             }
-            "resp-connections" if config.resp_connections > self.resp_connections => Err(format!(
-                "{name} {} exceeds the limit of open files of node {node}, which allows at most {}; choose a lower \
+            "resp-connections" if config.resp_connections > self.resp_connections => {
+                Err(ConfigError::new(format!(
+                    "{name} {} exceeds the limit of open files of node {node}, which allows at most {}; choose a lower \
                  value, or raise that limit with `ulimit -n` or LimitNOFILE",
-                config.resp_connections, self.resp_connections
-            )),
+                    config.resp_connections, self.resp_connections
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -177,7 +183,7 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
     let mut settings = Settings { node: own.clone(), ..Settings::default() };
     for (name, text) in overrides {
         if let Err(error) = Setting::online(name).and_then(|setting| setting.apply(&mut settings, text)) {
-            tracing::warn!(error, "ignoring a setting of the cluster");
+            tracing::warn!(error = error.to_string(), "ignoring a setting of the cluster");
         }
     }
     let mut config = settings.node;
@@ -227,10 +233,10 @@ mod tests {
 
     #[test]
     fn errors_name_the_remedy() {
-        assert!(Setting::online("value-max").unwrap_err().contains("needs a restart"));
-        assert!(Setting::online("memory-mx").unwrap_err().contains("did you mean `memory-max`"));
+        assert!(Setting::online("value-max").unwrap_err().to_string().contains("needs a restart"));
+        assert!(Setting::online("memory-mx").unwrap_err().to_string().contains("did you mean `memory-max`"));
         let (config, _) = Setting::online("maxmemory").unwrap().parse_online("8").unwrap();
-        assert!(check_ranges(&config).unwrap_err().ends_with("did you mean 8GiB?"));
+        assert!(check_ranges(&config).unwrap_err().to_string().ends_with("did you mean 8GiB?"));
     }
 
     #[test]

@@ -6,9 +6,9 @@
 
 use quorate_base::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
-use crate::config::Config;
 use crate::config::units::{format_bytes, format_size};
 use crate::config::validation::LOG_SEGMENT_MIN;
+use crate::config::{Config, ConfigError};
 
 const MIB: u64 = 1 << 20;
 
@@ -226,21 +226,22 @@ impl HostLimits {
     /// serve reads.
     ///
     /// # Errors
-    /// A message for the user that names the minimum.
-    pub fn check(&self, has_data: bool) -> Result<(), String> {
+    /// The memory is below [`MEMORY_BYTES_MIN`], or a node without data has a volume below
+    /// [`VOLUME_BYTES_MIN`].
+    pub fn check(&self, has_data: bool) -> Result<(), ConfigError> {
         if let Some(bytes) = self.memory_bytes.filter(|&bytes| bytes < MEMORY_BYTES_MIN) {
-            return Err(format!(
+            return Err(ConfigError::new(format!(
                 "this machine or container has {} of memory, but a node needs at least {}; raise its limit",
                 format_bytes(bytes),
                 format_size(MEMORY_BYTES_MIN)
-            ));
+            )));
         }
         if let Some(bytes) = self.volume_bytes.filter(|&bytes| bytes < VOLUME_BYTES_MIN && !has_data) {
-            return Err(format!(
+            return Err(ConfigError::new(format!(
                 "the volume of --data-dir has {} free, but a node needs at least {}; free space or enlarge it",
                 format_bytes(bytes),
                 format_size(VOLUME_BYTES_MIN)
-            ));
+            )));
         }
         Ok(())
     }

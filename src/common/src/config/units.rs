@@ -65,27 +65,30 @@ pub struct ParseError {
 /// Parses a size such as `64MiB`, `4GiB`, `100mb` or `1048576`, and returns it in bytes.
 ///
 /// # Errors
-/// A message for the user if the text is not a size, or does not fit into 63 bits.
-pub fn size(text: &str) -> Result<u64, String> {
+/// The text is not a size, or does not fit into 63 bits.
+pub fn size(text: &str) -> Result<u64, ParseError> {
     SIZE.parse_lenient(text, Some(1))
 }
 
 /// Parses a duration with a unit: `50ms`, `30s`, `10m`, `2h`, `1d`.
 ///
 /// # Errors
-/// A message for the user if the unit is missing or unknown.
-pub fn duration(text: &str) -> Result<Duration, String> {
+/// The unit is missing or unknown, or the number is out of range.
+pub fn duration(text: &str) -> Result<Duration, ParseError> {
     duration_ms(text).map(Duration::from_millis)
 }
 
 /// Parses a duration as [`duration`] does, and returns it in ms.
 ///
 /// # Errors
-/// A message for the user if the text is not a duration.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
+/// The text is not a duration.
+pub fn duration_ms(text: &str) -> Result<u64, ParseError> {
     match text.trim().parse::<u64>() {
         Ok(0) => Ok(0),
-        Ok(n) => Err(format!("invalid duration {text:?}: the unit is missing; did you mean {n}s or {n}ms?")),
+        Ok(n) => Err(ParseError {
+            kind: ParseErrorKind::Malformed,
+            message: format!("invalid duration {text:?}: the unit is missing; did you mean {n}s or {n}ms?"),
+        }),
         Err(_) => DURATION.parse_lenient(text, None),
     }
 }
@@ -144,7 +147,7 @@ fn scaled(bytes: u64) -> (String, &'static str) {
 }
 
 impl Quantity {
-    fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, String> {
+    fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, ParseError> {
         let (number, unit) = split_unit(text.trim());
         let factor = if unit.is_empty() { bare_factor } else { self.factor(&unit.to_ascii_lowercase()) };
         let kind = match scale(number.trim_end(), factor) {
@@ -152,7 +155,7 @@ impl Quantity {
             Ok(_) => ParseErrorKind::OutOfRange,
             Err(kind) => kind,
         };
-        Err(self.error(text, kind).message)
+        Err(self.error(text, kind))
     }
 
     fn factor(&self, unit: &str) -> Option<u64> {
@@ -235,12 +238,12 @@ mod tests {
     #[test]
     fn only_zero_needs_no_unit() {
         assert_eq!(duration_ms("0"), Ok(0));
-        assert!(duration_ms("300").unwrap_err().ends_with("did you mean 300s or 300ms?"));
+        assert!(duration_ms("300").unwrap_err().to_string().ends_with("did you mean 300s or 300ms?"));
     }
 
     #[test]
     fn out_of_range_error_names_the_range() {
-        assert!(duration("-5s").unwrap_err().contains("the range is 0 to 106751991167d"));
+        assert!(duration("-5s").unwrap_err().to_string().contains("the range is 0 to 106751991167d"));
         assert!(duration("106751991167d").is_ok() && duration("106751991168d").is_err());
         assert!(size("8388607TiB").is_ok() && size("8388608TiB").is_err());
     }
@@ -254,7 +257,7 @@ mod tests {
     fn errors_name_the_value_and_the_expected_form() {
         let expected =
             "invalid duration \"soon\": expected an integer and a unit (ms, s, m, h or d), such as 30s";
-        assert_eq!(duration("soon").unwrap_err(), expected);
+        assert_eq!(duration("soon").unwrap_err().to_string(), expected);
         assert_eq!(strict_duration("soon").unwrap_err().to_string(), expected);
     }
 

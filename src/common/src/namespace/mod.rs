@@ -14,6 +14,7 @@ use quorate_util::redact::has_credentials;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
+use crate::config::ConfigError;
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
 
 /// The eviction policy: which keys are evicted when memory or a quota is exhausted. Redis's names, such as
@@ -276,30 +277,29 @@ impl LoaderSettings {
         self.absent_ttl_ms.unwrap_or(ABSENT_MS_DEFAULT)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ConfigError> {
         if has_credentials(&self.url) {
-            return Err(
-                "the url of a loader must not contain a user or password: they are not sent to the origin"
-                    .into(),
-            );
+            return Err(ConfigError::new(
+                "the url of a loader must not contain a user or password: they are not sent to the origin",
+            ));
         }
         let uri: Option<hyper::Uri> = self.url_of("key").parse().ok();
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));
         if !is_address || !self.url.contains(Self::KEY) || self.url.len() > LOADER_URL_BYTES_MAX {
-            return Err(format!(
+            return Err(ConfigError::new(format!(
                 "invalid loader url: expected an HTTP or HTTPS URL such as http://origin/{}",
                 Self::KEY
-            ));
+            )));
         }
         let longest_ms = LOAD_TIMEOUT_MAX.as_millis() as u64;
         let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
         match limits.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
-            Some((_, max)) => Err(format!(
+            Some((_, max)) => Err(ConfigError::new(format!(
                 "loader duration out of range (timeout, absent TTL or refresh): expected a value \
                     from 1 to {max} ms"
-            )),
+            ))),
             None => Ok(()),
         }
     }
@@ -324,20 +324,20 @@ impl NamespaceSettings {
     /// Validates the ranges of the numeric settings, and the loader.
     ///
     /// # Errors
-    /// A message that names the invalid setting.
-    pub fn check(&self) -> Result<(), String> {
+    /// A number is out of range, the default TTL exceeds the maximum TTL, or the loader is invalid.
+    pub fn check(&self) -> Result<(), ConfigError> {
         for ((name, max), number) in NUMERIC_LIMITS.into_iter().zip(self.numbers()) {
             if number.is_some_and(|number| !(1..=max).contains(&number)) {
-                return Err(format!("{name} must be an integer from 1 to {max}"));
+                return Err(ConfigError::new(format!("{name} must be an integer from 1 to {max}")));
             }
         }
         if let Some((default, max)) = self.default_ttl_ms.zip(self.ttl_max_ms)
             && default > max
         {
-            return Err(format!(
+            return Err(ConfigError::new(format!(
                 "the default TTL of {default} ms exceeds the maximum TTL of {max} ms; lower the default or \
                  raise the maximum"
-            ));
+            )));
         }
         self.loader.as_ref().map_or(Ok(()), LoaderSettings::check)
     }
@@ -418,7 +418,9 @@ mod tests {
             assert!(of(bad).check().is_err(), "{bad}");
         }
         assert_eq!(of(r#"{"default_ttl_ms":5,"ttl_max_ms":5}"#).check(), Ok(()));
-        assert!(of(r#"{"default_ttl_ms":6,"ttl_max_ms":5}"#).check().unwrap_err().contains("exceeds"));
+        assert!(
+            of(r#"{"default_ttl_ms":6,"ttl_max_ms":5}"#).check().unwrap_err().to_string().contains("exceeds")
+        );
         let loader = |url: &str| NamespaceSettings {
             loader: Some(LoaderSettings::with_url(url)),
             ..Default::default()

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use crate::config::spelling::closest;
 use crate::limits::LOG_FILTER_BYTES_MAX;
 
-/// Replaces the active filter. The error is a message for the user.
-type ReloadFilter = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+/// Replaces the active filter.
+type ReloadFilter = Box<dyn Fn(&str) -> Result<(), LogFilterError> + Send + Sync>;
 
 /// The active filter and its reload callback.
 struct FilterControl {
@@ -38,32 +38,36 @@ pub enum LogFilterError {
 /// `tracing` reads any other word as a target, so a misspelt level would silently turn the log off.
 ///
 /// # Errors
-/// A message for the user, with the level that was probably meant.
-pub fn validate(filter: &str) -> Result<(), String> {
+/// [`LogFilterError::Invalid`] for a malformed target or an unknown level. The message suggests the level
+/// that was probably meant.
+pub fn validate(filter: &str) -> Result<(), LogFilterError> {
     const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
     for directive in filter.split(',').filter(|directive| !directive.is_empty()) {
         let (target, level) = directive.split_once('=').unwrap_or(("", directive));
         if !target.chars().all(|c| c.is_ascii_alphanumeric() || "_:-.".contains(c)) {
-            return Err(format!("{target:?} is not a valid log target"));
+            return Err(LogFilterError::Invalid(format!("{target:?} is not a valid log target")));
         }
         if !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
             let remedy = match closest(level, &LEVELS) {
                 Some(known) => format!("did you mean {known}?"),
                 None => format!("expected one of {}, or TARGET=LEVEL", LEVELS.join(", ")),
             };
-            return Err(format!("unknown log level {level:?}; {remedy}"));
+            return Err(LogFilterError::Invalid(format!("unknown log level {level:?}; {remedy}")));
         }
     }
     Ok(())
 }
 
 /// Registers the initial `filter` and the callback that changes it. Only the first call has an effect.
-pub fn register(filter: &str, change: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static) {
+pub fn register(filter: &str, change: impl Fn(&str) -> Result<(), LogFilterError> + Send + Sync + 'static) {
     // Logging is initialised only once per process, so a second registration is ignored.
     let _ = CONTROL.set(FilterControl { filter: Mutex::new(filter.to_owned()), change: Box::new(change) });
 }
 
 /// Returns the filter in use.
+///
+/// # Errors
+/// [`LogFilterError::NotRegistered`] if [`register`] was not called.
 pub fn filter() -> Result<String, LogFilterError> {
     Ok(CONTROL.get().ok_or(LogFilterError::NotRegistered)?.filter.lock().clone())
 }
@@ -86,7 +90,7 @@ impl FilterControl {
         }
         // The lock is held throughout, so that the stored text is always the filter in use.
         let mut current = self.filter.lock();
-        (self.change)(filter).map_err(LogFilterError::Invalid)?;
+        (self.change)(filter)?;
         Ok(std::mem::replace(&mut current, filter.to_owned()))
     }
 }
@@ -97,7 +101,7 @@ mod tests {
 
     fn control() -> FilterControl {
         let change: ReloadFilter = Box::new(|filter| match filter {
-            "odd" => Err("it is odd".to_owned()),
+            "odd" => Err(LogFilterError::Invalid("it is odd".to_owned())),
             _ => Ok(()),
         });
         FilterControl { filter: Mutex::new("info".to_owned()), change }
@@ -124,8 +128,8 @@ mod tests {
     fn misspelt_level_is_refused_with_a_suggestion() {
         assert_eq!(validate("INFO,openraft=off,quorate::request=debug"), Ok(()));
         for filter in ["wran", "warning", "info,openraft=wran"] {
-            assert!(validate(filter).unwrap_err().ends_with("did you mean warn?"), "{filter}");
+            assert!(validate(filter).unwrap_err().to_string().ends_with("did you mean warn?"), "{filter}");
         }
-        assert!(validate("verbose").unwrap_err().contains("expected one of error, warn"));
+        assert!(validate("verbose").unwrap_err().to_string().contains("expected one of error, warn"));
     }
 }

@@ -120,7 +120,7 @@ pub struct RequestContext {
     protocol: Protocol,
     trace: Option<Arc<RequestTrace>>,
     stats: RequestStats,
-    /// The request's first key. Recorded only if the protocol adapter asks for it.
+    /// The request's first key. Recorded only if the protocol adapter requests it.
     key: Option<Option<LoggedKey>>,
     client: Option<SocketAddr>,
 }

@@ -49,6 +49,9 @@ impl RequestTrace {
     }
 
     /// Continues the trace of a request that another node forwarded to this one.
+    ///
+    /// # Errors
+    /// The message is malformed, or its request id is invalid.
     pub fn received(message: Bytes, from: u64) -> Result<Arc<Self>, DecodeError> {
         let mut input = Decoder::new(message);
         let (id, parent): (String, String) = input.value()?;

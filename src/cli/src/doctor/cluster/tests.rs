@@ -192,7 +192,7 @@ fn expiring_certificate_is_reported() {
     let days = 86_400_000;
     let with = |ms: u64| {
         problems_after(|c, _| {
-            for n in c.nodes.iter_mut() {
+            for n in &mut c.nodes {
                 n.certificate_expires_ms = Some(n.clock_ms.unwrap() + ms);
             }
         })

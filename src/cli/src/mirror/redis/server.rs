@@ -189,7 +189,7 @@ struct ConnectionState {
 
 impl RedisServer {
     pub(super) async fn connect(address: &RedisAddress) -> Result<Self, RedisError> {
-        let (connection, info, client_id) = open(address).await?;
+        let OpenConnection { connection, info, client_id } = open(address).await?;
         if let Some((problem, remedy)) = info.obstacle() {
             let failure = Failure::usage("Cannot mirror to this server", format!("{address} {problem}"));
             return Err(RedisError::Failed(failure.hint(remedy)));
@@ -265,7 +265,7 @@ impl RedisServer {
     }
 
     async fn reconnect(&self, state: &mut ConnectionState) -> Result<RedisConnection, RedisError> {
-        let (mut connection, info, client_id) = open(&self.address).await?;
+        let OpenConnection { mut connection, info, client_id } = open(&self.address).await?;
         if info.field("run_id").is_none() || info.field("run_id") != self.info.field("run_id") {
             return Err(RedisError::Restarted);
         }
@@ -288,8 +288,14 @@ impl RedisServer {
     }
 }
 
-/// Returns a new connection, the server's description, and its id for the connection.
-async fn open(address: &RedisAddress) -> Result<(RedisConnection, ServerInfo, Option<i64>), RedisError> {
+struct OpenConnection {
+    connection: RedisConnection,
+    info: ServerInfo,
+    /// The server's id for the connection.
+    client_id: Option<i64>,
+}
+
+async fn open(address: &RedisAddress) -> Result<OpenConnection, RedisError> {
     let timed_out =
         |_| RedisError::Unavailable(format!("{address}: no connection within {MIRROR_CONNECT_TIMEOUT:?}"));
     let mut connection = timeout(MIRROR_CONNECT_TIMEOUT, address.connect()).await.map_err(timed_out)??;
@@ -303,7 +309,7 @@ async fn open(address: &RedisAddress) -> Result<(RedisConnection, ServerInfo, Op
     if info.field("loading") == Some("1") {
         return Err(RedisError::Unavailable(format!("{address} is loading its data")));
     }
-    Ok((connection, info, client_id))
+    Ok(OpenConnection { connection, info, client_id })
 }
 
 async fn exchange(

@@ -77,8 +77,8 @@ fn large_machine_lowers_nothing() {
 fn host_that_is_too_small_is_refused_with_the_minimum() {
     let host =
         |memory, volume| HostLimits { memory_bytes: Some(memory * MIB), volume_bytes: Some(volume * MIB) };
-    assert!(host(47, 64).check(true).unwrap_err().contains("at least 48MiB"));
-    assert!(host(48, 31).check(false).unwrap_err().contains("at least 32MiB"));
+    assert!(host(47, 64).check(true).unwrap_err().to_string().contains("at least 48MiB"));
+    assert!(host(48, 31).check(false).unwrap_err().to_string().contains("at least 32MiB"));
     assert_eq!((host(48, 32).check(false), host(48, 0).check(true)), (Ok(()), Ok(())));
 }
 

@@ -14,6 +14,7 @@ pub use process::{LogFormat, Settings};
 
 use super::read_consistency::ParseConsistencyError;
 use super::units::{duration_ms, size};
+use crate::config::ConfigError;
 
 /// The definition of one `serve` setting.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +27,7 @@ pub struct Setting {
     pub default: Option<&'static str>,
     /// One sentence for `--help`.
     pub help: &'static str,
-    apply: fn(&mut Settings, &str) -> Result<(), String>,
+    apply: fn(&mut Settings, &str) -> Result<(), ConfigError>,
 }
 
 impl Setting {
@@ -49,8 +50,8 @@ impl Setting {
     /// Parses `text` and stores the value in `settings`.
     ///
     /// # Errors
-    /// A message for the user if the text is invalid.
-    pub fn apply(&self, settings: &mut Settings, text: &str) -> Result<(), String> {
+    /// The text is not a valid value of this setting. The message does not name the setting.
+    pub fn apply(&self, settings: &mut Settings, text: &str) -> Result<(), ConfigError> {
         // A password may begin or end with a space.
         (self.apply)(settings, if self.is_secret() { text } else { text.trim() })
     }
@@ -156,7 +157,8 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("linearizable"),
         help: "Default read consistency of Redis connections",
         apply: |s, t| {
-            assign(&mut s.node.resp_consistency, t.parse().map_err(|e: ParseConsistencyError| e.to_string()))
+            let invalid = |error: ParseConsistencyError| ConfigError::new(error.to_string());
+            assign(&mut s.node.resp_consistency, t.parse().map_err(invalid))
         },
     },
     Setting {
@@ -216,7 +218,10 @@ pub const SETTINGS: &[Setting] = &[
         value: "NAME",
         default: None,
         help: "Failure zone of this node, used for replica placement and reported by INFO and HELLO",
-        apply: |s, t| assign(&mut s.node.zone, Ok(t.to_owned())),
+        apply: |s, t| {
+            s.node.zone = t.to_owned();
+            Ok(())
+        },
     },
     Setting {
         name: "seeds",
@@ -290,7 +295,7 @@ pub const SETTINGS: &[Setting] = &[
         value: "SIZE",
         default: Some("64MiB"),
         help: "Maximum size of a value; lowered if the memory is too small for it",
-        apply: |s, t| assign(&mut s.node.value_max, size(t).and_then(narrow_size)),
+        apply: |s, t| assign(&mut s.node.value_max, narrow_size(size(t)?)),
     },
     Setting {
         name: "log-segment",

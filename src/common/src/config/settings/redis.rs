@@ -1,14 +1,23 @@
 //! The settings that a node needs to take the place of a Redis. Most have the name of their directive in
 //! `redis.conf`.
 
+use std::fmt::Display;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use super::Setting;
 use super::parsers::{assign, text, whole_seconds, yes_no};
+use crate::config::ConfigError;
 
-fn permissions(text: &str) -> Result<Option<u32>, String> {
+fn permissions(text: &str) -> Result<Option<u32>, ConfigError> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-    mode.map(Some).ok_or_else(|| format!("`{text}` is not an octal file mode up to 777, such as 770"))
+    mode.map(Some)
+        .ok_or_else(|| ConfigError::new(format!("`{text}` is not an octal file mode up to 777, such as 770")))
+}
+
+/// Parses a value whose own error does not quote the text.
+fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, ConfigError> {
+    text.parse().map_err(|error| ConfigError::new(format!("`{text}`: {error}")))
 }
 
 fn files(text: &str) -> Vec<PathBuf> {
@@ -56,16 +65,14 @@ pub(super) const MAXMEMORY_POLICY: Setting = Setting {
     value: "POLICY",
     default: Some("volatile-s3-fifo"),
     help: "Eviction policy of the cluster",
-    apply: |s, t| assign(&mut s.node.maxmemory_policy, t.parse().map_err(|error| format!("`{t}`: {error}"))),
+    apply: |s, t| assign(&mut s.node.maxmemory_policy, parse(t)),
 };
 pub(super) const NOTIFY_KEYSPACE_EVENTS: Setting = Setting {
     name: "notify-keyspace-events",
     value: "FLAGS",
     default: None,
     help: "Keyspace events of the cluster, such as Ex",
-    apply: |s, t| {
-        assign(&mut s.node.notify_keyspace_events, t.parse().map_err(|error| format!("`{t}`: {error}")))
-    },
+    apply: |s, t| assign(&mut s.node.notify_keyspace_events, parse(t)),
 };
 pub(super) const IMPORT_FILES: Setting = Setting {
     name: "import-files",
@@ -73,7 +80,10 @@ pub(super) const IMPORT_FILES: Setting = Setting {
     default: Some("appendonlydir/appendonly.aof.manifest,appendonly.aof,dump.rdb"),
     help: "Data files of Redis, relative to --data-dir. A new single node imports the first that exists, and then \
          renames them",
-    apply: |s, t| assign(&mut s.node.import_files, Ok(files(t))),
+    apply: |s, t| {
+        s.node.import_files = files(t);
+        Ok(())
+    },
 };
 pub(super) const DBFILENAME: Setting = Setting {
     name: "dbfilename",

@@ -4,37 +4,37 @@ use std::path::PathBuf;
 
 use super::Setting;
 use super::parsers::{assign, host_names, number, text, yes_no};
-use crate::config::Secret;
+use crate::config::{ConfigError, Secret};
 
 const fn file(
     name: &'static str,
     help: &'static str,
-    apply: fn(&mut super::Settings, &str) -> Result<(), String>,
+    apply: fn(&mut super::Settings, &str) -> Result<(), ConfigError>,
 ) -> Setting {
     Setting { name, value: "FILE", default: None, help, apply }
 }
 
-fn path(given: &str) -> Result<Option<PathBuf>, String> {
+fn path(given: &str) -> Result<Option<PathBuf>, ConfigError> {
     text(given).map(|text| Some(text.into()))
 }
 
-fn secret(given: &str) -> Result<Option<Secret>, String> {
+fn secret(given: &str) -> Result<Option<Secret>, ConfigError> {
     Ok((!given.is_empty()).then(|| Secret::new(given)))
 }
 
-fn all_channels(text: &str) -> Result<bool, String> {
+fn all_channels(text: &str) -> Result<bool, ConfigError> {
     match text {
         "resetchannels" => Ok(false),
         "allchannels" => Ok(true),
-        _ => Err(format!("`{text}` is neither resetchannels nor allchannels")),
+        _ => Err(ConfigError::new(format!("`{text}` is neither resetchannels nor allchannels"))),
     }
 }
 
-fn off_required(text: &str) -> Result<bool, String> {
+fn off_required(text: &str) -> Result<bool, ConfigError> {
     match text {
         "off" => Ok(false),
         "required" => Ok(true),
-        _ => yes_no(text).map_err(|_| format!("`{text}` is neither off nor required")),
+        _ => yes_no(text).map_err(|_| ConfigError::new(format!("`{text}` is neither off nor required"))),
     }
 }
 
@@ -122,7 +122,8 @@ pub(super) const DISABLED_COMMANDS: Setting = Setting {
     help: "Redis commands that no user may run on this node, not even in a script or as an HTTP request",
     apply: |s, t| {
         let names = t.split(',').map(str::trim).filter(|name| !name.is_empty());
-        assign(&mut s.node.disabled_commands, Ok(names.map(str::to_ascii_lowercase).collect()))
+        s.node.disabled_commands = names.map(str::to_ascii_lowercase).collect();
+        Ok(())
     },
 };
 pub(super) const AUTH_LOCKOUT: Setting = Setting {

@@ -69,7 +69,7 @@ fn listen_address_defaults_to_loopback() {
 #[test]
 fn every_duration_setting_needs_a_unit() {
     for setting in SETTINGS.iter().filter(|setting| setting.value == "TIME") {
-        let error = setting.apply(&mut Settings::default(), "300").unwrap_err();
+        let error = setting.apply(&mut Settings::default(), "300").unwrap_err().to_string();
         assert!(error.ends_with("did you mean 300s or 300ms?"), "{}: {error}", setting.name);
     }
 }
