@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context as _, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -44,27 +45,26 @@ fn nullable<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>
     <&RawValue>::deserialize(field).map(Some)
 }
 
-pub(crate) fn parse_line(line: &[u8]) -> Result<CopiedKey, String> {
-    let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+pub(crate) fn parse_line(line: &[u8]) -> anyhow::Result<CopiedKey> {
+    let line: Line<'_> = serde_json::from_slice(line)?;
     let key = match (&line.key, &line.key_b64) {
         (Some(key), _) => key.clone().into_bytes(),
         (None, Some(encoded)) => bytes(encoded)?,
-        (None, None) => return Err("`key` is missing".into()),
+        (None, None) => bail!("`key` is missing"),
     };
     let left_ms = line.expires_in_ms.or(line.ttl_ms);
     let deadline = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
     let (value, content) = value(&line)?;
-    let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())
-        .map_err(|error| error.to_string())?;
+    let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())?;
     if !tags.is_empty() && matches!(content, Content::Collection(_)) {
-        return Err("only strings can have `tags`".into());
+        bail!("only strings can have `tags`");
     }
     entry(&key, value, content.tagged(tags), deadline)
 }
 
-fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
+fn value(line: &Line<'_>) -> anyhow::Result<(Bytes, Content)> {
     if let Some(dump) = &line.dump_b64 {
-        return match RdbValue::load(&bytes(dump)?.into()).map_err(|error| error.to_string())? {
+        return match RdbValue::load(&bytes(dump)?.into())? {
             RdbValue::String(value) => Ok((value, Content::Octets)),
             RdbValue::Collection(collection) => Ok((Bytes::new(), Content::Collection(collection))),
         };
@@ -72,13 +72,13 @@ fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
     let (value, is_text) = match (line.value, line.value_b64) {
         (_, Some(value)) => (value, false),
         (Some(value), None) => (value, true),
-        (None, None) => return Err("`value` is missing".into()),
+        (None, None) => bail!("`value` is missing"),
     };
     if let Some(kind) = &line.kind {
         return Ok((Bytes::new(), Content::Collection(collection(kind, value, is_text)?)));
     }
     let (value, implied) = if is_text {
-        json_value(value).map_err(|error| error.detail)?
+        json_value(value).map_err(|error| anyhow!(error.detail))?
     } else {
         (bytes(&parse::<String>(value)?)?.into(), Content::Octets)
     };
@@ -87,12 +87,12 @@ fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
         Ok(content) => Ok((value, content)),
         // `APPEND` keeps a media type, so an export can contain such a value.
         Err(ContentTypeError::Json(_)) => Ok((value, Content::Media(content_type.clone().into()))),
-        Err(error) => Err(format!("`content_type` {content_type:?}: {error}")),
+        Err(error) => Err(anyhow!("`content_type` {content_type:?}: {error}")),
     }
 }
 
 /// Returns a collection. Its strings are text or, in `value_b64`, all in base64.
-fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection, String> {
+fn collection(kind: &str, value: &RawValue, is_text: bool) -> anyhow::Result<Collection> {
     let string = |text: String| if is_text { Ok(text.into_bytes()) } else { bytes(&text) };
     match kind {
         "hash" => {
@@ -120,22 +120,22 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
             for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
                 let score =
                     score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
-                members.push((string(member)?, score.ok_or("a sorted set score is not a number")?));
+                members.push((string(member)?, score.context("a sorted set score is not a number")?));
             }
             let mut set = SortedSet::default();
             set.insert_all(&members);
             Ok(Collection::SortedSet(set))
         }
-        other => Err(format!("unknown type {other:?}: a collection must be hash, list, set or zset")),
+        other => Err(anyhow!("unknown type {other:?}: a collection must be hash, list, set or zset")),
     }
 }
 
-fn parse<T: DeserializeOwned>(value: &RawValue) -> Result<T, String> {
-    serde_json::from_str(value.get()).map_err(|error| error.to_string())
+fn parse<T: DeserializeOwned>(value: &RawValue) -> anyhow::Result<T> {
+    Ok(serde_json::from_str(value.get())?)
 }
 
-fn bytes(text: &str) -> Result<Vec<u8>, String> {
-    BASE64.decode(text).map_err(|error| format!("bad base64: {error}"))
+fn bytes(text: &str) -> anyhow::Result<Vec<u8>> {
+    BASE64.decode(text).map_err(|error| anyhow!("bad base64: {error}"))
 }
 
 #[cfg(test)]

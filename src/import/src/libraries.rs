@@ -34,7 +34,7 @@ impl Importer<'_> {
         owned: &BTreeSet<String>,
     ) -> Result<ImportedLibraries, Failure> {
         let mut imported = ImportedLibraries::default();
-        // Libraries need more permissions than keys, so an import without any must not ask for them.
+        // Libraries need more permissions than keys, so an import without any must not request them.
         if source.is_empty() && owned.is_empty() {
             return Ok(imported);
         }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cli_base::error::Failure;
@@ -41,7 +42,10 @@ pub(crate) async fn for_each_item(
         Read::by_ref(&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
         match (chunk.is_empty(), at_eof) {
             (false, _) => reader.push(chunk.into()),
-            (true, false) => (at_eof, ()) = (true, reader.flush()),
+            (true, false) => {
+                reader.flush();
+                at_eof = true;
+            }
             (true, true) => return Err(damaged("the file is truncated".into())),
         }
     }
@@ -50,8 +54,8 @@ pub(crate) async fn for_each_item(
 /// Converts a key of a dump. Returns `None` if all its fields have expired.
 ///
 /// # Errors
-/// The reason why the key cannot be imported.
-pub(crate) fn convert_key(dumped: RdbKey) -> Result<Option<CopiedKey>, String> {
+/// The key is longer than the limit.
+pub(crate) fn convert_key(dumped: RdbKey) -> anyhow::Result<Option<CopiedKey>> {
     let RdbKey { key, value, deadline_ms, .. } = dumped;
     let Some(value) = value.without_expired_fields(wall_ms()) else { return Ok(None) };
     let (value, content) = match value {
@@ -67,8 +71,8 @@ pub(crate) fn entry(
     value: Bytes,
     content: Content,
     deadline: Option<u64>,
-) -> Result<CopiedKey, String> {
-    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| describe_overlong(key))?;
+) -> anyhow::Result<CopiedKey> {
+    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| anyhow!(describe_overlong(key)))?;
     let len = value.len() as u64;
     let now_ms = wall_ms();
     let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use quorate_cli_base::error::Failure;
 use quorate_state::map::CopiedKey;
@@ -139,7 +140,7 @@ impl LiveSource {
                         Some(problem) => checker.report(problem),
                         None => values[index] = Some(value),
                     },
-                    Err(problem) => checker.report(problem),
+                    Err(problem) => checker.report(problem.to_string()),
                 }
             }
         }
@@ -181,10 +182,10 @@ fn decode(
     key: &Bytes,
     payload: &Bytes,
     deadline_ms: Option<u64>,
-) -> Result<Option<CopiedKey>, String> {
+) -> anyhow::Result<Option<CopiedKey>> {
     let value = RdbValue::load_for_import(payload).map_err(|error| match error {
-        DumpError::Unsupported(type_name) => describe_unsupported(key, database, &type_name),
-        error => describe(key, &error.to_string()),
+        DumpError::Unsupported(type_name) => anyhow!(describe_unsupported(key, database, &type_name)),
+        error => anyhow!(describe(key, &error.to_string())),
     })?;
     rdb::convert_key(RdbKey { database, key: key.clone(), value, deadline_ms })
 }

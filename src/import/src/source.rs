@@ -114,7 +114,8 @@ impl KeySource<'_> {
         collects_ids: bool,
         format: Format,
     ) -> Result<SourceSurvey, Failure> {
-        let (mut survey, mut unsupported) = (SourceSurvey::default(), BTreeMap::<String, u64>::new());
+        let mut survey = SourceSurvey::default();
+        let mut unsupported = BTreeMap::<String, u64>::new();
         let now_ms = wall_ms();
         let (unit, total) = match *self {
             Self::Dump { path, .. } | Self::Lines { path, .. } => (Unit::Bytes, path.metadata()?.len()),
@@ -266,7 +267,7 @@ async fn each_of_dump(
         match rdb::convert_key(dumped) {
             Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
             Ok(None) => Ok(()),
-            Err(problem) => take(SourceItem::Invalid(problem)).await,
+            Err(problem) => take(SourceItem::Invalid(problem.to_string())).await,
         }
     })
     .await

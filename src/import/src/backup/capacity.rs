@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_cli_base::text_format::format_bytes;
@@ -57,7 +58,7 @@ impl Demand {
         names: &BTreeMap<NamespaceId, String>,
         existing: &BTreeMap<String, NamespaceView>,
         cluster: &ClusterView,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let groups = || cluster.groups.iter().filter(|group| group.id != 0 && group.slots > 0);
         let mut kept: BTreeMap<NamespaceId, u64> =
             existing.values().map(|view| (view.db, view.bytes)).collect();
@@ -73,17 +74,17 @@ impl Demand {
                 let need = self.of_group(cluster, group, |namespace| namespace == *id);
                 let [keys, bytes] = [need.keys, need.bytes].map(|amount| for_all_slots(amount, group.slots));
                 if let Some(most) = settings.keys_max.filter(|&most| keys > most) {
-                    return Err(format!(
+                    bail!(
                         "namespace {name} needs a quota of {keys} keys, and has {most}; raise it with `quorate namespace set \
                          {name} --keys-max`, {ALTERNATIVE}"
-                    ));
+                    );
                 }
                 if let Some(most) = settings.memory_max_bytes.filter(|&most| bytes > most) {
                     let [bytes, most] = [bytes, most].map(format_bytes);
-                    return Err(format!(
+                    bail!(
                         "namespace {name} needs a quota of about {bytes}, and has {most}; raise it with `quorate namespace set \
                          {name} --memory-max`, {ALTERNATIVE}"
-                    ));
+                    );
                 }
             }
         }
@@ -97,11 +98,11 @@ impl Demand {
             let bytes = (restored.max().unwrap_or(0) + kept_bytes) * slots / u64::from(SLOTS);
             if bytes > most {
                 let [bytes, most] = [bytes, most].map(format_bytes);
-                return Err(format!(
+                bail!(
                     "node {} would need about {bytes} for keys, and has {most}; raise the limit with `quorate config set \
                      memory-max`, add nodes, {ALTERNATIVE}",
                     node.id
-                ));
+                );
             }
         }
         Ok(())

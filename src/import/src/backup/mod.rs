@@ -306,12 +306,18 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     Ok(session.output.result(&table.render(), &backups.iter().map(row).collect())?)
 }
 
-/// Opens the selected backup. Also returns its name. `target` is the cluster that a restore writes to.
+struct OpenBackup {
+    name: String,
+    head: BackupHead,
+    keys: BackupKeys,
+}
+
+/// Opens the selected backup. `target` is the cluster that a restore writes to.
 async fn open(
     storage: &BackupStorage,
     selection: BackupSelection,
     target: Option<&ApiSession>,
-) -> Result<(String, BackupHead, BackupKeys), Failure> {
+) -> Result<OpenBackup, Failure> {
     let (all, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
     selection.reject_damaged(&all, &damaged)?;
     warn_about_damaged(&damaged);
@@ -324,7 +330,7 @@ async fn open(
     };
     let name = selection.select(&all, target_id.as_deref())?;
     let (head, keys) = BackupKeys::open(storage, &all, &name).await.map_err(storage_failure)?;
-    Ok((name, head, keys))
+    Ok(OpenBackup { name, head, keys })
 }
 
 async fn verify(
@@ -332,7 +338,7 @@ async fn verify(
     storage: &BackupStorage,
     selection: BackupSelection,
 ) -> Result<(), Failure> {
-    let (name, _, keys) = open(storage, selection, None).await?;
+    let OpenBackup { name, keys, .. } = open(storage, selection, None).await?;
     let count = check(keys, session.output.format, |_| {}).await?;
     let json = json!({ "name": name, "intact": true, "keys": count });
     Ok(session.output.result(&format!("{name} is intact: {}", plural(count, "key")), &json)?)
@@ -364,7 +370,7 @@ async fn restore(
     let format = session.output.format;
     let only = options.ns.as_deref();
     let prompts = options.exact && !options.dry_run && needs_confirmation(options.yes)?;
-    let (name, head, keys) = open(storage, selection, Some(&session)).await?;
+    let OpenBackup { name, head, keys } = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
     let mut total = 0;
     let mut index = KeyIndex::default();
@@ -384,8 +390,12 @@ async fn restore(
     if options.exact {
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
         let fits = demand.check(&head, &names, &target.namespaces().await?, &cluster);
-        fits.map_err(|detail| {
-            Failure::new(Exit::Conflict, "The backup does not fit, so nothing was restored", detail)
+        fits.map_err(|error| {
+            Failure::new(
+                Exit::Conflict,
+                "The backup does not fit, so nothing was restored",
+                error.to_string(),
+            )
         })?;
     }
     let comparison =

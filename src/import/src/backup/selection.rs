@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Context as _;
 use quorate_cli_base::error::{Exit, Failure};
 use quorate_cli_base::output::notice;
 use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup};
@@ -97,11 +98,11 @@ fn time_in_name(name: &str) -> Option<u64> {
 }
 
 /// Parses `--at`, and returns a Unix time in ms.
-fn parse_time(text: &str) -> Result<u64, String> {
+fn parse_time(text: &str) -> anyhow::Result<u64> {
     let ago = || units::duration_ms(text).ok().map(|ago_ms| wall_ms().saturating_sub(ago_ms));
-    parse_utc(text).or_else(ago).ok_or_else(|| {
-        "expected a time in UTC, such as 2026-12-23T09:50:00Z, or a duration, such as 2h".to_owned()
-    })
+    parse_utc(text)
+        .or_else(ago)
+        .context("expected a time in UTC, such as 2026-12-23T09:50:00Z, or a duration, such as 2h")
 }
 
 /// Parses `2026-12-23T09:50:47Z`, or `2026-12-23T09-50-47Z` as in the name of a backup. Returns the last
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn time_is_utc_or_a_duration() {
         for text in ["2001-09-09T01:46:40Z", "2001-09-09T01-46-40Z"] {
-            assert_eq!(parse_time(text), Ok(1_000_000_000_999));
+            assert_eq!(parse_time(text).unwrap(), 1_000_000_000_999);
         }
         assert!(parse_time("2h").unwrap() < wall_ms() - 3_600_000);
         for text in ["2001-09-09T01:46:40", "2001-02-30T01:46:40Z", "2001-09-09T01:46Z", "2001", ""] {

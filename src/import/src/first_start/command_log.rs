@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::Read;
 
+use anyhow::{anyhow, bail};
 use bytes::BytesMut;
 use quorate_commands::protocol::parse::{Frame, Limits, Parser};
 
@@ -26,7 +27,7 @@ impl<R: Read> CommandLog<R> {
     }
 
     /// Returns the next command, or `None` at the end of the file.
-    pub(super) fn next_command(&mut self) -> Result<Option<Frame>, String> {
+    pub(super) fn next_command(&mut self) -> anyhow::Result<Option<Frame>> {
         while self.committed.is_empty() {
             let Some(frame) = self.next_frame()? else { break };
             let is = |name: &str| frame[0].eq_ignore_ascii_case(name.as_bytes());
@@ -47,24 +48,21 @@ impl<R: Read> CommandLog<R> {
         self.transaction.is_some() || self.parser.is_within_command() || !self.input.is_empty()
     }
 
-    fn next_frame(&mut self) -> Result<Option<Frame>, String> {
+    fn next_frame(&mut self) -> anyhow::Result<Option<Frame>> {
         loop {
             // The parser would take anything else for an inline command.
             let first = self.input.first().filter(|_| !self.parser.is_within_command());
             if first.is_some_and(|byte| !matches!(byte, b'*' | b'#')) {
-                return Err(
-                    "it contains something that is not a command; check it with redis-check-aof".to_owned()
-                );
+                bail!("it contains something that is not a command; check it with redis-check-aof");
             }
             let frame = self.parser.next(&mut self.input);
             if let Some(frame) =
-                frame.map_err(|error| format!("a command is corrupt or above --value-max: {error}"))?
+                frame.map_err(|error| anyhow!("a command is corrupt or above --value-max: {error}"))?
             {
                 return Ok(Some(frame));
             }
             let mut chunk = Vec::new();
-            let read = self.file.by_ref().take(FIRST_START_READ_BYTES).read_to_end(&mut chunk);
-            if read.map_err(|error| error.to_string())? == 0 {
+            if self.file.by_ref().take(FIRST_START_READ_BYTES).read_to_end(&mut chunk)? == 0 {
                 return Ok(None);
             }
             self.input.extend_from_slice(&chunk);
@@ -94,7 +92,7 @@ mod tests {
     use super::*;
 
     /// Returns the commands, which each have one word, and whether the file is truncated.
-    fn read(file: &str) -> Result<(String, bool), String> {
+    fn read(file: &str) -> anyhow::Result<(String, bool)> {
         let mut log = CommandLog::new(file.as_bytes(), 1024);
         let mut names = String::new();
         while let Some(frame) = log.next_command()? {
@@ -120,10 +118,10 @@ mod tests {
     fn only_complete_commands_and_transactions_are_read() {
         let [a, b, multi, exec] =
             ["a", "b", "MULTI", "EXEC"].map(|name| format!("*1\r\n${}\r\n{name}\r\n", name.len()));
-        assert_eq!(read(&format!("#TS:1\r\n{a}{multi}{b}{a}{exec}{b}")), Ok(("abab".into(), false)));
-        assert_eq!(read(&format!("{a}{multi}{b}")), Ok(("a".into(), true)));
+        assert_eq!(read(&format!("#TS:1\r\n{a}{multi}{b}{a}{exec}{b}")).unwrap(), ("abab".into(), false));
+        assert_eq!(read(&format!("{a}{multi}{b}")).unwrap(), ("a".into(), true));
         for len in 1..b.len() {
-            assert_eq!(read(&format!("{a}{}", &b[..len])), Ok(("a".into(), true)), "{len}");
+            assert_eq!(read(&format!("{a}{}", &b[..len])).unwrap(), ("a".into(), true), "{len}");
         }
         assert!(read(&format!("{a}garbage\r\n{b}")).is_err());
     }

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -145,7 +146,8 @@ impl<'a> Loader<'a> {
     }
 
     async fn add_key(&mut self, mut dumped: RdbKey) -> Result<(), Failure> {
-        let namespace = self.check_key(&dumped).map_err(|reason| failed(describe(&dumped.key, &reason)))?;
+        let namespace =
+            self.check_key(&dumped).map_err(|reason| failed(describe(&dumped.key, &reason.to_string())))?;
         if self.has_commands {
             dumped.deadline_ms = dumped.deadline_ms.map(shift);
             self.has_field_deadlines |= shift_fields(&mut dumped.value);
@@ -167,19 +169,16 @@ impl<'a> Loader<'a> {
     }
 
     /// Returns the namespace of a key, or the limit that the key exceeds.
-    fn check_key(&self, dumped: &RdbKey) -> Result<NamespaceId, String> {
+    fn check_key(&self, dumped: &RdbKey) -> anyhow::Result<NamespaceId> {
         let value_max = self.node.config().value_max;
         if let RdbValue::String(value) = &dumped.value
             && value.len() > value_max
         {
-            return Err(format!(
-                "the value has {} bytes, the limit is {value_max} (--value-max)",
-                value.len()
-            ));
+            bail!("the value has {} bytes, the limit is {value_max} (--value-max)", value.len());
         }
         let namespace = NamespaceId::try_from(dumped.database).ok().filter(|id| *id < NUMBERED_NAMESPACES);
         namespace.ok_or_else(|| {
-            format!("database {} is above the last one, {}", dumped.database, NUMBERED_NAMESPACES - 1)
+            anyhow!("database {} is above the last one, {}", dumped.database, NUMBERED_NAMESPACES - 1)
         })
     }
 

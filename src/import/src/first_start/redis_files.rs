@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use quorate_cli_base::error::Failure;
 use quorate_commands::protocol::parse::split_arguments;
 
@@ -58,7 +59,7 @@ fn has_entries(dir: &Path) -> bool {
 
 /// Returns the base file and then the incremental files. Each line has pairs such as
 /// `file NAME seq 1 type b`.
-fn parse_manifest(manifest: &[u8], dir: &Path) -> Result<Vec<PathBuf>, String> {
+fn parse_manifest(manifest: &[u8], dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut bases = Vec::new();
     let mut increments = Vec::new();
     for (index, line) in manifest.split(|byte| *byte == b'\n').enumerate() {
@@ -74,11 +75,11 @@ fn parse_manifest(manifest: &[u8], dir: &Path) -> Result<Vec<PathBuf>, String> {
             (Some(path), Some(b"i")) => increments.push(path),
             // A rewrite has replaced this file.
             (Some(_), Some(b"h")) => {}
-            _ => return Err(format!("line {} is not a valid entry of a manifest", index + 1)),
+            _ => bail!("line {} is not a valid entry of a manifest", index + 1),
         }
     }
     bases.append(&mut increments);
-    if bases.is_empty() { Err("it lists no files".to_owned()) } else { Ok(bases) }
+    if bases.is_empty() { Err(anyhow!("it lists no files")) } else { Ok(bases) }
 }
 
 #[cfg(test)]
