@@ -33,6 +33,9 @@ impl KnownHistory {
 }
 
 /// Checks every history listed in the directory's `verdicts.tsv`.
+///
+/// # Errors
+/// The table or a history cannot be read or parsed, or the table names an unknown model.
 pub fn check_all(dir: &Path) -> anyhow::Result<Vec<KnownHistory>> {
     let path = dir.join("verdicts.tsv");
     let table = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -80,6 +83,9 @@ struct Line {
 }
 
 /// Reads one public history.
+///
+/// # Errors
+/// The file cannot be read, or a line is not an operation.
 pub fn read(path: &Path) -> anyhow::Result<Vec<Operation>> {
     let text = fs::read_to_string(path)?;
     text.lines().map(|line| serde_json::from_str::<Line>(line)?.into_operation()).collect()

@@ -125,12 +125,23 @@ pub struct Timeline {
     pub recovery_ns: u64,
 }
 
+/// An error that a client should not have received. Each variant has the description of the request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FailoverViolation {
+    /// The outcome was reported as unknown before half of the request timeout had passed.
+    #[error("unknown outcome long before the request timeout: {0}")]
+    PrematureUnknown(String),
+    /// The request failed although it had a working majority, and enough time to reach it.
+    #[error("error although a majority was working: {0}")]
+    NeedlessError(String),
+}
+
 impl Timeline {
     /// Checks the requests of a run.
     ///
     /// # Errors
-    /// A description of the first error that violates the promise.
-    pub fn check(&self, requests: &[ClientRequest]) -> Result<Coverage, String> {
+    /// The first request whose error violates the promise.
+    pub fn check(&self, requests: &[ClientRequest]) -> Result<Coverage, FailoverViolation> {
         let mut coverage = Coverage::default();
         for request in requests.iter().filter(|request| request.is_write || request.outcome != Outcome::Ok) {
             let ClientRequest { outcome, description, call_ns, return_ns, timeout_ns, .. } = request;
@@ -138,10 +149,10 @@ impl Timeline {
                 continue;
             }
             if *outcome == Outcome::Unknown && *return_ns < call_ns + timeout_ns / 2 {
-                return Err(format!("unknown outcome long before the request timeout: {description}"));
+                return Err(FailoverViolation::PrematureUnknown(description.clone()));
             }
             if *outcome != Outcome::Ok && self.must_finish_by(request, *return_ns) {
-                return Err(format!("error although a majority was working: {description}"));
+                return Err(FailoverViolation::NeedlessError(description.clone()));
             }
             if !request.is_write {
                 continue;

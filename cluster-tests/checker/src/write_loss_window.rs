@@ -42,15 +42,31 @@ impl fmt::Display for Losses {
     }
 }
 
+/// The reason why [`check_losses`] rejects a sequence of writes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LossViolation {
+    /// The versions do not strictly increase.
+    #[error("version {later} was given after {earlier}")]
+    VersionOrder {
+        /// The version of the earlier write.
+        earlier: u64,
+        /// The version of the later write.
+        later: u64,
+    },
+    /// More writes were lost than the window allows.
+    #[error("{0}")]
+    WindowExceeded(Losses),
+}
+
 /// Counts the losses among `writes`, which must be in order. `window` is the time span of writes that one
 /// fault may lose; `None` allows no loss.
 ///
 /// # Errors
 /// If a loss exceeds the window, or if versions do not strictly increase.
-pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> Result<Losses, String> {
+pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> Result<Losses, LossViolation> {
     let versions: Vec<u64> = writes.iter().filter_map(|write| write.version).collect();
     if let Some(pair) = versions.windows(2).find(|pair| pair[0] >= pair[1]) {
-        return Err(format!("version {} was given after {}", pair[1], pair[0]));
+        return Err(LossViolation::VersionOrder { earlier: pair[0], later: pair[1] });
     }
     let runs = writes.chunk_by(|one, next| {
         one.survived == next.survived && Some(next.acknowledged_at - one.acknowledged_at) <= window
@@ -60,7 +76,11 @@ pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> R
         losses.lost += run.len();
         losses.longest = losses.longest.max(run[run.len() - 1].called.saturating_sub(run[0].acknowledged_at));
     }
-    if losses.lost > 0 && Some(losses.longest) > window { Err(losses.to_string()) } else { Ok(losses) }
+    if losses.lost > 0 && Some(losses.longest) > window {
+        Err(LossViolation::WindowExceeded(losses))
+    } else {
+        Ok(losses)
+    }
 }
 
 #[cfg(test)]
@@ -68,7 +88,7 @@ mod tests {
     use super::*;
 
     /// Checks one write per 10 ms: `+` survived, `-` was lost, and a space means no write.
-    fn lost(writes: &str, window_ms: Option<u64>) -> Result<usize, String> {
+    fn lost(writes: &str, window_ms: Option<u64>) -> Result<usize, LossViolation> {
         let writes = (0..).zip(writes.chars()).filter(|(_, fate)| *fate != ' ').map(|(nth, fate)| {
             let called = Duration::from_millis(10 * nth);
             AcknowledgedWrite { called, acknowledged_at: called, version: Some(nth), survived: fate == '+' }

@@ -1,10 +1,12 @@
 //! Fuzzing of the Redis protocol: properties that must hold for any client input, and two engines that test
 //! them.
 //!
-//! | Property | Target |
-//! |---|---|
-//! | The parser never panics, gives the same result however its input is split, and never outputs more bytes than it received | `pipeline` |
-//! | Commands are planned and executed without a panic and get exactly one well-formed reply; their writes can always be applied; no value exceeds its size limit | `connection` |
+//! Each target tests these properties:
+//!
+//! - `pipeline`: The parser never panics, gives the same result however its input is split, and never outputs
+//!   more bytes than it received.
+//! - `connection`: Commands are planned and executed without a panic and get exactly one well-formed reply;
+//!   their writes can always be applied; no value exceeds its size limit.
 //!
 //! The default engine, `mutate`, randomly mutates a seed corpus and generated commands. Each input is derived
 //! from its number. It runs as a short test; for a long run use `QUORATE_FUZZ_INPUTS=10000000 cargo test
@@ -18,7 +20,8 @@
 //! RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 //!   -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 //!   -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1 -Cdebug-assertions=on" \
-//!   cargo build --release -p resp-fuzz --features libfuzzer --bins --target x86_64-unknown-linux-gnu --target-dir target/fuzz
+//!   cargo build --release -p resp-fuzz --features libfuzzer --bins \
+//!   --target x86_64-unknown-linux-gnu --target-dir target/fuzz
 //! mkdir -p target/corpus
 //! target/fuzz/x86_64-unknown-linux-gnu/release/fuzz-pipeline -runs=10000000 -timeout=5 -rss_limit_mb=1024 \
 //!   -malloc_limit_mb=64 -dict=cluster-tests/fuzz/resp.dict target/corpus cluster-tests/fuzz/seeds

@@ -137,7 +137,11 @@ impl Mutator {
                 2 => bytes.extend_from_within(at..to),
                 3 => drop(bytes.splice(at..at, self.pick(PIECES).iter().copied())),
                 4 => drop(bytes.splice(at..to, [self.next() as u8])),
-                _ => bytes[at..to].iter_mut().take(1).for_each(|byte| *byte ^= 1 << self.below(8)),
+                _ => {
+                    if let Some(byte) = bytes[at..to].first_mut() {
+                        *byte ^= 1 << self.below(8);
+                    }
+                }
             }
         }
     }

@@ -28,6 +28,9 @@ pub fn set_default(path: PathBuf) {
 }
 
 /// The version, profile and features that the binary reports, on one line.
+///
+/// # Errors
+/// The binary is not found, cannot be started, or exits with an error.
 pub fn version() -> anyhow::Result<String> {
     let output = Command::new(quorate()?).arg("version").output().context("run quorate version")?;
     ensure!(output.status.success(), "quorate version: {}", output.status);

@@ -57,8 +57,11 @@ impl fmt::Display for WorkloadRun {
 }
 
 impl WorkloadRun {
-    /// Runs the workloads, checks the history, and prints a table with one row per workload. Returns an error
-    /// on any violation.
+    /// Runs the workloads, checks the history, and prints a table with one row per workload.
+    ///
+    /// # Errors
+    /// The protocol does not support a workload, the cluster fails, or the history has a violation. In the
+    /// last two cases, the error includes the command that reproduces the run.
     pub async fn run(&self, to: &mut impl Write) -> anyhow::Result<()> {
         let unsupported: Vec<String> = self
             .mix

@@ -36,6 +36,9 @@ impl HttpResponse {
     }
 
     /// The body as a `T`.
+    ///
+    /// # Errors
+    /// The status is not 2xx, or the body is not the JSON of a `T`.
     pub fn parse<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
         anyhow::ensure!(self.status.is_success(), "{}: {}", self.status, String::from_utf8_lossy(&self.body));
         Ok(serde_json::from_slice(&self.body)?)
@@ -78,6 +81,10 @@ pub struct HttpClient {
 
 impl HttpClient {
     /// Sends a request and reads the complete response within `limit`. The connection is dropped if it fails.
+    ///
+    /// # Errors
+    /// [`SendError::NotSent`] if the request certainly did not reach the node. [`SendError::NoResponse`] if
+    /// the exchange fails or times out, in which case the outcome is unknown.
     pub async fn send(
         &mut self,
         to: SocketAddr,

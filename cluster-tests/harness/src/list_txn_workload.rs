@@ -90,11 +90,17 @@ impl ListClients {
     }
 
     /// Waits until `count` more transactions have succeeded, each within `pause_max` of the one before.
+    ///
+    /// # Errors
+    /// No transaction succeeds for `pause_max`.
     pub async fn await_successes(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
         wait::grows("another transaction succeeds", &self.succeeded, count, pause_max).await
     }
 
     /// Stops the clients, writes their history to a directory, and checks it.
+    ///
+    /// # Errors
+    /// A client has panicked, the history cannot be written, or it does not pass the check.
     pub async fn stop_and_check(mut self, dir: &Path) -> anyhow::Result<Vec<Transaction>> {
         self.stop.send_replace(true);
         let mut history = Vec::new();

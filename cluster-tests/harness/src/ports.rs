@@ -9,12 +9,26 @@ use anyhow::{Context, anyhow};
 const FIRST: u16 = 12_000;
 const COUNT: u16 = 18_000;
 
+/// The addresses of one node.
+pub(crate) struct ListenAddresses {
+    pub(crate) http: SocketAddr,
+    pub(crate) peer: SocketAddr,
+    /// The standalone port and the cluster port.
+    pub(crate) resp: [SocketAddr; 2],
+}
+
 /// An unused port on 127.0.0.1 that this process has not allocated before.
+///
+/// # Errors
+/// No port in the harness's range is free.
 pub fn free() -> anyhow::Result<SocketAddr> {
     free_range(1)
 }
 
 /// The first of `count` consecutive free ports.
+///
+/// # Errors
+/// The harness's range has no such sequence of ports.
 pub fn free_range(count: u16) -> anyhow::Result<SocketAddr> {
     (0..COUNT)
         .map(|_| next(count))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait;
@@ -52,6 +52,9 @@ pub struct Process {
 impl Process {
     /// Starts a process with stdout and stderr appended to `log`. Its temporary files go in the same
     /// directory.
+    ///
+    /// # Errors
+    /// The log cannot be written, or the program cannot be started.
     pub fn start(launch: &Launch, log: &Path) -> anyhow::Result<Self> {
         let mut out: File = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = launch.command();
@@ -70,6 +73,9 @@ impl Process {
     }
 
     /// SIGKILL, and waits until the process is gone.
+    ///
+    /// # Errors
+    /// The process cannot be signalled or waited for.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.child.kill().context("SIGKILL")?;
         self.child.wait().context("wait for the killed process")?;
@@ -77,33 +83,45 @@ impl Process {
     }
 
     /// SIGSTOP.
+    ///
+    /// # Errors
+    /// The process cannot be signalled.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)
     }
 
     /// SIGCONT.
+    ///
+    /// # Errors
+    /// The process cannot be signalled.
     pub fn resume(&self) -> anyhow::Result<()> {
         self.signal(Signal::CONT)
     }
 
     /// SIGTERM; does not wait.
-    pub fn send_sigterm(&self) -> anyhow::Result<()> {
+    pub(crate) fn send_sigterm(&self) -> anyhow::Result<()> {
         self.signal(Signal::TERM)
     }
 
     /// Sends SIGTERM and waits for the process to exit.
+    ///
+    /// # Errors
+    /// The process cannot be signalled, or is still running after `within`.
     pub async fn terminate(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         self.send_sigterm()?;
         self.exited(within).await
     }
 
     /// Waits for the process to exit.
+    ///
+    /// # Errors
+    /// The process cannot be polled, or is still running after `within`.
     pub async fn exited(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         wait::until("the process exits", within, async || self.try_exited().transpose()).await?
     }
 
     /// The exit status, if the process has exited.
-    pub fn try_exited(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    pub(crate) fn try_exited(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         self.child.try_wait().context("poll the process")
     }
 
@@ -130,8 +148,22 @@ impl Drop for Process {
     }
 }
 
-/// Runs a binary to completion and returns its exit code, stdout and stderr.
-pub async fn run(program: PathBuf, arguments: &[&str]) -> anyhow::Result<(i32, String, String)> {
+/// The result of a program that has exited.
+#[derive(Debug)]
+pub struct RunOutput {
+    /// The exit code.
+    pub code: i32,
+    /// The standard output.
+    pub stdout: String,
+    /// The standard error.
+    pub stderr: String,
+}
+
+/// Runs a binary to completion.
+///
+/// # Errors
+/// The program cannot be started, or a signal ends it. A non-zero exit code is not an error.
+pub async fn run(program: PathBuf, arguments: &[&str]) -> anyhow::Result<RunOutput> {
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -140,9 +172,9 @@ pub async fn run(program: PathBuf, arguments: &[&str]) -> anyhow::Result<(i32, S
         .env_remove(crate::seed::VARIABLE)
         .stdin(Stdio::null());
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    ensure!(output.status.code().is_some(), "{arguments:?} ended by a signal");
+    let code = output.status.code().with_context(|| format!("{arguments:?} ended by a signal"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr)))
+    Ok(RunOutput { code, stdout: text(&output.stdout), stderr: text(&output.stderr) })
 }
 
 /// The last lines of a log.

@@ -111,11 +111,17 @@ impl QueueClients {
     }
 
     /// Waits until `count` more numbers were popped, each within `pause_max` of the previous one.
+    ///
+    /// # Errors
+    /// No number is popped for `pause_max`.
     pub async fn await_pops(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
         wait::grows("another number is popped", &self.popped, count, pause_max).await
     }
 
     /// Stops the clients, drains the queue, and checks the history.
+    ///
+    /// # Errors
+    /// A client has panicked, `node` does not reply, or the history does not pass the check.
     pub async fn stop_and_check(mut self, node: SocketAddr) -> anyhow::Result<QueueHistory> {
         self.stop.send_replace(true);
         let mut history = QueueHistory::default();

@@ -9,8 +9,10 @@ use tokio::time::{Instant, sleep};
 /// The interval between polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Polls until `condition` returns a value. Fails with a message that includes `what` once `within` has
-/// passed.
+/// Polls until `condition` returns a value.
+///
+/// # Errors
+/// `within` has passed. The message includes `what`.
 pub async fn until<T>(
     what: &str,
     within: Duration,
@@ -30,7 +32,12 @@ pub async fn until<T>(
 
 /// Waits until `counter` has increased by `count`. Fails with a message that includes `what` if it stalls for
 /// `pause_max`. Its rate depends on the machine's load, so only the test's timeout limits the total time.
-pub async fn grows(what: &str, counter: &AtomicU64, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+pub(crate) async fn grows(
+    what: &str,
+    counter: &AtomicU64,
+    count: u64,
+    pause_max: Duration,
+) -> anyhow::Result<()> {
     let first = counter.load(Ordering::Relaxed);
     let mut last = first;
     while last < first + count {

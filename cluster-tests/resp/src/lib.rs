@@ -33,6 +33,9 @@ pub struct Connection {
 
 impl Connection {
     /// Opens a connection with `TCP_NODELAY`.
+    ///
+    /// # Errors
+    /// The connection cannot be established, or the option cannot be set.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -45,6 +48,9 @@ impl Connection {
     }
 
     /// Sends a command and reads its reply.
+    ///
+    /// # Errors
+    /// As for [`Self::send`] and [`Self::read_reply`].
     pub async fn request(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<Value> {
         let mut command = Vec::new();
         push_command(args, &mut command);
@@ -53,11 +59,17 @@ impl Connection {
     }
 
     /// Sends raw bytes.
+    ///
+    /// # Errors
+    /// The socket cannot be written. Some of the bytes may have been sent.
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes).await
     }
 
     /// Waits until the first line of the next reply has arrived.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the connection closes first, or the error of the socket.
     pub async fn wait_for_reply(&mut self) -> io::Result<()> {
         while !self.input.contains(&b'\n') {
             self.receive().await?;
@@ -66,6 +78,10 @@ impl Connection {
     }
 
     /// Reads the next reply.
+    ///
+    /// # Errors
+    /// `InvalidData` if the reply is not valid RESP, `UnexpectedEof` if the connection closes first, or the
+    /// error of the socket. An error reply is returned as a value.
     pub async fn read_reply(&mut self) -> io::Result<Value> {
         match self.read_token().await?.0 {
             Token::Scalar(value) => Ok(value),
@@ -80,6 +96,9 @@ impl Connection {
     }
 
     /// Reads the next reply without keeping it. Returns its size on the wire, and the errors in it.
+    ///
+    /// # Errors
+    /// As for [`Self::read_reply`].
     pub async fn skip_reply(&mut self) -> io::Result<(usize, Vec<String>)> {
         let mut bytes = 0;
         let mut errors = Vec::new();
@@ -98,6 +117,9 @@ impl Connection {
     }
 
     /// Returns the next `len` bytes without parsing them.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the connection closes first, or the error of the socket.
     pub async fn read_exact(&mut self, len: usize) -> io::Result<Vec<u8>> {
         while self.input.len() < len {
             self.receive().await?;

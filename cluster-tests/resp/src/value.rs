@@ -39,6 +39,10 @@ pub enum Value {
 impl Value {
     /// Parses the value at the start of `input`, and returns it with its length. Returns `None` if it is
     /// incomplete.
+    ///
+    /// # Errors
+    /// `InvalidData` if the input is not valid RESP, or exceeds the limit on line length, nesting or
+    /// elements.
     pub fn read(input: &[u8]) -> io::Result<Option<(Self, usize)>> {
         Self::read_nested(input, 0)
     }

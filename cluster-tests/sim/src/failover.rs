@@ -64,7 +64,7 @@ impl FailoverLog {
     }
 
     pub(crate) fn check(&self) -> Result<Coverage, Violation> {
-        self.timeline.check(&self.requests).map_err(|detail| Violation::new("failover", detail))
+        self.timeline.check(&self.requests).map_err(|error| Violation::new("failover", error.to_string()))
     }
 
     fn add(&mut self, effect: Effect, from_ns: u64, duration_ns: u64) {

@@ -207,7 +207,7 @@ pub(crate) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
         }
     }
     let losses = write_loss_window::check_losses(&writes, loss_window(&run.cluster))
-        .map_err(|why| Violation::new("lost-write", why))?;
+        .map_err(|why| Violation::new("lost-write", why.to_string()))?;
     run.cluster.trace.event(losses.to_string());
     Ok(())
 }

@@ -82,7 +82,9 @@ impl Run {
 
     /// Starts the machines and, unless faults begin immediately, waits for bootstrap.
     fn bootstrap(&mut self) -> Result<(), Violation> {
-        self.cluster.machines.values_mut().for_each(crate::machine::Machine::start);
+        for machine in self.cluster.machines.values_mut() {
+            machine.start();
+        }
         regressions::inject(self)?;
         if self.cluster.plan.faults_during_bootstrap {
             return Ok(());

@@ -97,9 +97,9 @@ pub(crate) struct Run {
     out: Option<PathBuf>,
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+fn rate(text: &str) -> anyhow::Result<f64> {
     let rate = text.parse().ok().filter(|rate: &f64| rate.is_finite() && *rate > 0.0);
-    rate.ok_or_else(|| "the rate must be a number greater than 0".to_owned())
+    rate.ok_or_else(|| anyhow!("the rate must be a number greater than 0"))
 }
 
 impl Run {
@@ -175,7 +175,7 @@ impl Crash {
         let plan = self.plan()?;
         if plan.storage != Storage::Plain {
             disk::available().map_err(|why| {
-                anyhow!("fault-injecting disks are not available ({why}); use --disk plain")
+                anyhow!("fault-injecting disks are not available ({why:#}); use --disk plain")
             })?;
         }
         writeln!(out, "{}", plan.command())?;
@@ -303,7 +303,7 @@ pub(crate) struct Nemesis {
 impl Nemesis {
     /// Runs the rounds. Returns an error unless all pass.
     pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
-        nemesis::available().map_err(|why| anyhow!("the nemesis cannot run on this machine: {why}"))?;
+        nemesis::available().map_err(|why| anyhow!("the nemesis cannot run on this machine: {why:#}"))?;
         let minutes = Duration::try_from_secs_f64(self.minutes * 60.0)?;
         let campaign = nemesis::NemesisOptions {
             seed: self.seed.unwrap_or_else(rand::random),
@@ -328,7 +328,7 @@ pub(crate) async fn scenarios(
     seed: Option<u64>,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    disk::available().map_err(|why| anyhow!("fault-injecting disks are not available: {why}"))?;
+    disk::available().map_err(|why| anyhow!("fault-injecting disks are not available: {why:#}"))?;
     let chosen = if named.is_empty() { Scenario::value_variants().to_vec() } else { named };
     let seed = seed.unwrap_or_else(seed::from_env_or_random);
     let mut failed = Vec::new();

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use quorate_checker::{edn, history};
 use quorate_sim::profiles::Profile;
 use quorate_sim::seed_sweep::Sweep;
@@ -106,9 +107,9 @@ impl Mutants {
     }
 }
 
-fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
+fn range(text: &str) -> anyhow::Result<std::ops::Range<u64>> {
     let bounds =
         text.split_once("..").and_then(|(first, end)| Some((first.parse().ok()?, end.parse().ok()?)));
-    let (first, end) = bounds.ok_or_else(|| format!("`{text}` is not a range like 0..100"))?;
+    let (first, end) = bounds.ok_or_else(|| anyhow!("`{text}` is not a range like 0..100"))?;
     Ok(first..end)
 }

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options};
-use quorate_harness::process::run;
+use quorate_harness::process::{RunOutput, run};
 use quorate_harness::workload::Protocol;
 use quorate_harness::{admin, binary, nemesis, wait};
 
@@ -32,7 +32,8 @@ async fn nodes_rediscover_each_other_after_all_addresses_change() -> anyhow::Res
             }
         }
         let endpoint = format!("http://{}", cluster.http(2)?);
-        let (code, found, _) = run(binary::quorate()?, &["--endpoint", &endpoint, "doctor"]).await?;
+        let RunOutput { code, stdout: found, .. } =
+            run(binary::quorate()?, &["--endpoint", &endpoint, "doctor"]).await?;
         ensure!(code == 0, "doctor reported: {found}");
         Ok(())
     })
@@ -42,7 +43,7 @@ async fn nodes_rediscover_each_other_after_all_addresses_change() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, /dev/fuse, /dev/net/tun and ip"]
 async fn nodes_with_hostnames_are_found_after_addresses_change() -> anyhow::Result<()> {
-    nemesis::available().map_err(anyhow::Error::msg)?;
+    nemesis::available()?;
     with_cluster(3, Options { names: true, ..Options::default() }, async |cluster| {
         set(cluster.http(1)?, "key", "value").await?;
         // First move one node while the others run, then all of them.

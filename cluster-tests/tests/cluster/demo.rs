@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_checker::history::Consistency;
 use quorate_harness::cluster::{READY_TIMEOUT, acquire_permit};
-use quorate_harness::process::{Launch, Process, run, tail};
+use quorate_harness::process::{Launch, Process, RunOutput, run, tail};
 use quorate_harness::{binary, ports, wait};
 
 use crate::support::{get, set};
@@ -71,7 +71,7 @@ async fn demo_reports_a_port_in_use() -> anyhow::Result<()> {
     let _listener = TcpListener::bind(taken)?;
     let arguments = demo([http, peer, resp, cluster]);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let (code, _, stderr) = run(binary::quorate()?, &arguments).await?;
+    let RunOutput { code, stderr, .. } = run(binary::quorate()?, &arguments).await?;
     assert_ne!(code, 0);
     assert!(stderr.contains(&taken.port().to_string()), "{stderr}");
     Ok(())

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::cluster::{Cluster, Options};
-use quorate_harness::process::run;
+use quorate_harness::process::{RunOutput, run};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, binary, wait};
 
@@ -79,7 +79,7 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
         let at = cluster.http(1)?;
         let quorate = async |args: &str| {
             let args = format!("--endpoint {at} {args}");
-            let (code, stdout, stderr) =
+            let RunOutput { code, stdout, stderr } =
                 run(binary::quorate()?, &args.split(' ').collect::<Vec<_>>()).await?;
             ensure!(code == 0, "{args}: {code} {stderr}");
             Ok(stdout)

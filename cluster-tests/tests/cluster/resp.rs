@@ -103,7 +103,7 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
             cluster.restart(id).await?;
         }
         // Cluster clients must follow `MOVED` to the only remaining leader.
-        admin::move_slots(cluster.http(1)?, (0, SLOTS - 1), 1).await?;
+        admin::move_slots(cluster.http(1)?, 0..=SLOTS - 1, 1).await?;
         running.await_writes(WRITES / 3, FAILOVER_MAX).await?;
         let history = running.stop_and_check(cluster, keys).await?;
         let read = history.iter().filter(|op| matches!(op.output, Some(Output::Read(Some(_)))));

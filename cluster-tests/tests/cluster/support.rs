@@ -10,7 +10,7 @@ use quorate_base::slot::slot_of;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_harness::client::Client;
 use quorate_harness::cluster::{self, Cluster, NetworkMode, Options};
-use quorate_harness::process::run;
+use quorate_harness::process::{RunOutput, run};
 use quorate_harness::workload::{Mix, Protocol, Workload};
 use quorate_harness::{admin, binary, netns, wait};
 use quorate_test_resp::{Connection, Value};
@@ -28,7 +28,7 @@ pub(crate) fn without_timeouts(options: Options) -> Options {
     Options { request_timeout: Some(GENEROUS_TIMEOUT), ..options }
 }
 
-/// Runs a test on a cluster whose data is in memory, if there is room.
+/// Runs a test on a cluster whose data is in memory, if there is enough free space.
 pub(crate) async fn with_cluster(
     nodes: u64,
     options: Options,
@@ -97,7 +97,7 @@ pub(crate) fn mixed_workload() -> Workload {
 pub(crate) async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
     let endpoint = format!("http://{endpoint}");
     let arguments = [arguments, &["--endpoint", &endpoint, "--timeout", "2s"]].concat();
-    let (code, stdout, _) = run(binary::quorate()?, &arguments).await?;
+    let RunOutput { code, stdout, .. } = run(binary::quorate()?, &arguments).await?;
     Ok((code, stdout))
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn recover(cluster: &mut Cluster, survivors: &[u64]) -> anyhow:
     let lost = lost.join(",");
     let repair = async |node: u64, arguments: &[&str]| {
         let dir = cluster.data_dir(node).display().to_string();
-        let (code, stdout, stderr) =
+        let RunOutput { code, stdout, stderr } =
             run(binary::quorate()?, &[&["repair", "--data-dir", &dir], arguments].concat()).await?;
         ensure!(code == 0, "{code}: {stdout}{stderr}");
         Ok(stdout)
@@ -161,7 +161,7 @@ pub(crate) async fn with_network(
     options: Options,
     test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    netns::available().map_err(anyhow::Error::msg)?;
+    netns::available()?;
     let network = NetworkMode::Namespaces { seed: rand::random() };
     with_cluster(nodes, Options { groups: Some(3), network, runs_alone: true, ..options }, test).await
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
 use quorate_harness::cluster::{READY_TIMEOUT, acquire_permit};
-use quorate_harness::process::{Launch, Process, run};
+use quorate_harness::process::{Launch, Process, RunOutput, run};
 use quorate_harness::{binary, ports, wait};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -41,7 +41,8 @@ impl Cli {
     /// Runs a command. Returns its exit code and stdout.
     async fn run(&self, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
         let common = ["--endpoint", &self.endpoints, "--ca-file", &self.ca, "--timeout", "2s"];
-        let (code, stdout, _) = run(self.binary_path.clone(), &[&common, arguments].concat()).await?;
+        let RunOutput { code, stdout, .. } =
+            run(self.binary_path.clone(), &[&common, arguments].concat()).await?;
         Ok((code, stdout.trim_end().to_owned()))
     }
 }
@@ -50,7 +51,7 @@ impl TlsCluster {
     async fn start() -> anyhow::Result<Self> {
         let dir = quorate_test_dir::tempdir()?;
         let certs = dir.path().join("certs");
-        let (code, _, stderr) = run(binary::quorate()?, &["tls", "init", text(&certs)?]).await?;
+        let RunOutput { code, stderr, .. } = run(binary::quorate()?, &["tls", "init", text(&certs)?]).await?;
         ensure!(code == DONE, "tls init: {stderr}");
         let mut cluster = Self { running: Vec::new(), http: Vec::new(), launches: Vec::new(), dir };
         let peers: Vec<SocketAddr> = (0..NODES).map(|_| ports::free()).collect::<anyhow::Result<_>>()?;
@@ -194,7 +195,7 @@ async fn killed_leader_loses_nothing_with_tls() -> anyhow::Result<()> {
 async fn insecure_public_listener_is_refused() -> anyhow::Result<()> {
     let dir = quorate_test_dir::tempdir()?;
     let serve = ["serve", "--id", "1", "--http", "0.0.0.0:0", "--data-dir", text(dir.path())?];
-    let (code, _, stderr) = run(binary::quorate()?, &serve).await?;
+    let RunOutput { code, stderr, .. } = run(binary::quorate()?, &serve).await?;
     ensure!(code == 2 && stderr.contains("--allow-insecure") && stderr.contains("--tls-cert"), "{stderr}");
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! Reads and writes histories in the EDN format of Jepsen and Knossos: maps of `:invoke`, and of `:ok`,
 //! `:fail` or `:info`.
 //!
-//! | Input | `:f` and `:value` |
-//! |---|---|
-//! | get | `:read`, what was read |
-//! | set, compare-and-set by value | `:write v`, `:cas [old new]` |
-//! | incr, append | `:add n`, `:append v` |
-//! | compare-and-set by version, on absence, on presence | `:cas-version [version new]`, `:create v`, `:replace v` |
-//! | delete, touch, persist | `:delete`, `:touch ms`, `:persist` |
+//! Each input has this `:f` and `:value`:
+//!
+//! - get: `:read`, what was read.
+//! - set, compare-and-set by value: `:write v`, `:cas [old new]`.
+//! - incr, append: `:add n`, `:append v`.
+//! - compare-and-set by version, on absence, on presence: `:cas-version [version new]`, `:create v`,
+//!   `:replace v`.
+//! - delete, touch, persist: `:delete`, `:touch ms`, `:persist`.
 //!
 //! In a multi-key history, values are `[key value]`, as `jepsen.independent` produces them. Data that
 //! Jepsen's format lacks is stored under extra keys (`:version`, `:group-time`, `:ttl` …), which other
@@ -46,12 +47,18 @@ pub enum Subject {
 }
 
 /// Reads a history.
+///
+/// # Errors
+/// The file cannot be read, or [`parse`] rejects it.
 pub fn read(path: &Path, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     parse(&text, subject).with_context(|| path.display().to_string())
 }
 
 /// Reads a history from its text.
+///
+/// # Errors
+/// The text is not EDN, or an entry is not a valid operation.
 pub fn parse(text: &str, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     read::history(value::parse(text)?, subject)
 }

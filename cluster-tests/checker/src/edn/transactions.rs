@@ -16,6 +16,10 @@ use crate::transactions::bank::Balances;
 use crate::transactions::{MicroOp, Transaction};
 
 /// Reads a history of transactions over lists or registers.
+///
+/// # Errors
+/// The text is not EDN, an entry has an unknown `:type` or malformed operations, or a completion has no
+/// invocation.
 pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
     let mut history: Vec<Transaction> = Vec::new();
     let mut running: BTreeMap<u64, usize> = BTreeMap::new();
@@ -89,6 +93,9 @@ fn written(operation: &MicroOp) -> String {
 }
 
 /// Parses the balances returned by the reads of a bank workload.
+///
+/// # Errors
+/// The text is not an EDN history. A read with malformed balances is skipped.
 pub fn parse_balances(text: &str) -> anyhow::Result<Vec<Balances>> {
     let shown = |map: Value| match map.get("value") {
         Value::Map(accounts) if map.get("f").as_name() == "read" && map.get("type").as_name() == "ok" => {

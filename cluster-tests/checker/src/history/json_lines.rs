@@ -9,6 +9,9 @@ use anyhow::Context;
 use super::Operation;
 
 /// Writes a history as JSON lines.
+///
+/// # Errors
+/// The file cannot be created or written.
 pub fn write(path: &Path, history: &[Operation]) -> anyhow::Result<()> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     let mut out = BufWriter::new(file);
@@ -20,6 +23,9 @@ pub fn write(path: &Path, history: &[Operation]) -> anyhow::Result<()> {
 }
 
 /// Reads a history of JSON lines.
+///
+/// # Errors
+/// The file cannot be read, or a line is not an operation. The error names the line.
 pub fn read(path: &Path) -> anyhow::Result<Vec<Operation>> {
     let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
     let mut history = Vec::new();

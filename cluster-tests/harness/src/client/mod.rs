@@ -81,6 +81,9 @@ impl Client {
     }
 
     /// Sends an arbitrary request.
+    ///
+    /// # Errors
+    /// As for [`HttpClient::send`].
     pub async fn send(
         &mut self,
         node: SocketAddr,

@@ -12,6 +12,9 @@ use crate::ports;
 
 impl Cluster {
     /// Assigns new addresses to a stopped node.
+    ///
+    /// # Errors
+    /// The node is unknown or still running, no port is free, or the hosts file cannot be written.
     pub fn relocate(&mut self, id: u64) -> anyhow::Result<()> {
         let named = self.options.names;
         let node = self.node_mut(id)?;

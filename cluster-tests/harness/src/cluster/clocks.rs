@@ -23,7 +23,7 @@ const SHARED_MEMORY: [&str; 2] = ["/dev/shm/faketime_shm_", "/dev/shm/sem.faketi
 pub struct Clocks {
     /// How far the boot clock is ahead of the machine's, in seconds.
     pub boot_ahead_s: Option<u32>,
-    /// The file that contains the wall clock offset; see [`step_wall`].
+    /// The file that contains the wall clock offset; see `step_wall`.
     pub wall: Option<PathBuf>,
 }
 
@@ -60,7 +60,7 @@ pub fn fake_time() -> Option<&'static str> {
 }
 
 /// Sets the offset of the wall clocks that read `file`, in seconds.
-pub fn step_wall(file: &Path, offset_s: i64) -> anyhow::Result<()> {
+pub(crate) fn step_wall(file: &Path, offset_s: i64) -> anyhow::Result<()> {
     let new = file.with_extension("new");
     // Rename atomically, so that a process never reads a partial number.
     std::fs::write(&new, format!("{offset_s:+}\n")).with_context(|| format!("write {}", new.display()))?;

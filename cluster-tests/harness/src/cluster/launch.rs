@@ -18,13 +18,13 @@ pub(super) fn bind_mount_wrapper(file: &Path, path: &str) -> Vec<String> {
 
 impl Cluster {
     /// Sets the boot clock offset of a node's next process, in seconds.
-    pub fn set_boot_clock(&mut self, id: u64, ahead_s: u32) -> anyhow::Result<()> {
+    pub(crate) fn set_boot_clock(&mut self, id: u64, ahead_s: u32) -> anyhow::Result<()> {
         self.node_mut(id)?.clocks.boot_ahead_s = Some(ahead_s);
         Ok(())
     }
 
     /// Sets a node's wall clock offset, in seconds. Requires [`super::Options::fake_wall`].
-    pub fn step_wall(&self, id: u64, offset_s: i64) -> anyhow::Result<()> {
+    pub(crate) fn step_wall(&self, id: u64, offset_s: i64) -> anyhow::Result<()> {
         let file = self.node(id)?.clocks.wall.as_ref();
         clocks::step_wall(file.context("the cluster was started without fake wall clocks")?, offset_s)
     }

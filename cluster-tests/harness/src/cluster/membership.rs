@@ -4,15 +4,19 @@ use anyhow::Context;
 
 use super::memory_limit::MemoryLimit;
 use super::{Cluster, ClusterNode};
-use crate::ports;
+use crate::ports::{self, ListenAddresses};
 
 impl Cluster {
     /// Allocates addresses and storage for one more node under a new id, without starting it.
-    pub fn provision(&mut self) -> anyhow::Result<u64> {
+    pub(crate) fn provision(&mut self) -> anyhow::Result<u64> {
         self.last_id += 1;
         let id = self.last_id;
-        let (http, peer, resp) = match &mut self.network {
-            None => (ports::free()?, ports::free()?, [ports::free()?, ports::free()?]),
+        let ListenAddresses { http, peer, resp } = match &mut self.network {
+            None => ListenAddresses {
+                http: ports::free()?,
+                peer: ports::free()?,
+                resp: [ports::free()?, ports::free()?],
+            },
             Some(network) => {
                 network.add(id)?;
                 network.listeners(id)
@@ -30,12 +34,18 @@ impl Cluster {
     }
 
     /// Permanently removes a node: kills its process and deletes its disk and network namespace.
+    ///
+    /// # Errors
+    /// The node does not exist, or its network namespace cannot be deleted.
     pub fn discard(&mut self, id: u64) -> anyhow::Result<()> {
         self.nodes.remove(&id).with_context(|| format!("there is no node {id}"))?;
         self.network.as_mut().map_or(Ok(()), |network| network.remove(id))
     }
 
     /// Starts a new node, which joins through the others, and waits until it is ready.
+    ///
+    /// # Errors
+    /// The node's ports, network, disk or memory limit cannot be set up, or [`Self::restart`] fails.
     pub async fn add_node(&mut self) -> anyhow::Result<u64> {
         let id = self.provision()?;
         self.restart(id).await?;

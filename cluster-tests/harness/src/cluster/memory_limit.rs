@@ -45,7 +45,6 @@ impl Drop for MemoryLimit {
 }
 
 /// Checks whether cgroup memory limits work on this machine. The error says why not.
-pub fn available() -> Result<(), String> {
-    let probe = MemoryLimit::new(&format!("quorate-probe-{}", std::process::id()), 1 << 30);
-    probe.map(drop).map_err(|error| format!("{error:#}"))
+pub(crate) fn available() -> anyhow::Result<()> {
+    MemoryLimit::new(&format!("quorate-probe-{}", std::process::id()), 1 << 30).map(drop)
 }

@@ -49,11 +49,17 @@ const CONCURRENT_TESTS_MAX: u32 = 2;
 static PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_TESTS_MAX as usize);
 
 /// Waits for a permit to run processes.
+///
+/// # Errors
+/// Only if the semaphore is closed.
 pub async fn acquire_permit() -> anyhow::Result<SemaphorePermit<'static>> {
     acquire_permits(1).await
 }
 
 /// Waits until no other test runs processes.
+///
+/// # Errors
+/// Only if the semaphore is closed.
 pub async fn acquire_all_permits() -> anyhow::Result<SemaphorePermit<'static>> {
     acquire_permits(CONCURRENT_TESTS_MAX).await
 }
@@ -105,6 +111,9 @@ pub struct Cluster {
 
 /// Runs a test on a cluster of `nodes` nodes, numbered from 1. On failure, prints the logs and keeps the
 /// data.
+///
+/// # Errors
+/// The cluster does not start, the test fails, or the two exceed the timeout.
 pub async fn with_cluster(
     nodes: u64,
     options: Options,
@@ -188,21 +197,30 @@ impl Cluster {
     }
 
     /// The process id of a running node.
-    pub fn pid(&mut self, id: u64) -> anyhow::Result<u32> {
+    pub(crate) fn pid(&mut self, id: u64) -> anyhow::Result<u32> {
         Ok(self.process(id)?.id())
     }
 
     /// HTTP address of a node.
+    ///
+    /// # Errors
+    /// The node does not exist.
     pub fn http(&self, id: u64) -> anyhow::Result<SocketAddr> {
         Ok(self.node(id)?.http)
     }
 
     /// Peer address of a node.
+    ///
+    /// # Errors
+    /// The node does not exist.
     pub fn peer(&self, id: u64) -> anyhow::Result<SocketAddr> {
         Ok(self.node(id)?.peer)
     }
 
     /// Starts a stopped node without waiting for it.
+    ///
+    /// # Errors
+    /// The node is unknown or already running, or its process cannot be started.
     pub fn start(&mut self, id: u64) -> anyhow::Result<()> {
         let launch = self.launch(id)?;
         let log = self.log(id);
@@ -213,12 +231,18 @@ impl Cluster {
     }
 
     /// Starts a stopped node and waits until it is ready.
+    ///
+    /// # Errors
+    /// As for [`Self::start`] and [`Self::ready`].
     pub async fn restart(&mut self, id: u64) -> anyhow::Result<()> {
         self.start(id)?;
         self.node_ready(id).await
     }
 
     /// Waits until every running node is ready.
+    ///
+    /// # Errors
+    /// A node exits, or is not ready within [`READY_TIMEOUT`].
     pub async fn ready(&mut self) -> anyhow::Result<()> {
         for (id, _) in self.endpoints() {
             self.node_ready(id).await?;
@@ -241,6 +265,9 @@ impl Cluster {
     }
 
     /// kill -9.
+    ///
+    /// # Errors
+    /// The node is not running, or cannot be signalled.
     pub fn kill(&mut self, id: u64) -> anyhow::Result<()> {
         self.process(id)?.kill()?;
         self.node_mut(id)?.process = None;
@@ -248,27 +275,39 @@ impl Cluster {
     }
 
     /// kill -9 of every running node at once: all are signalled before any is waited for.
+    ///
+    /// # Errors
+    /// A node has already exited, or cannot be signalled.
     pub fn kill_all(&mut self) -> anyhow::Result<()> {
         let running: Vec<u64> = self.endpoints().into_iter().map(|(id, _)| id).collect();
         self.crash(&running, None)
     }
 
     /// SIGSTOP.
+    ///
+    /// # Errors
+    /// The node is not running, or cannot be signalled.
     pub fn pause(&mut self, id: u64) -> anyhow::Result<()> {
         self.process(id)?.pause()
     }
 
     /// SIGCONT.
+    ///
+    /// # Errors
+    /// The node is not running, or cannot be signalled.
     pub fn resume(&mut self, id: u64) -> anyhow::Result<()> {
         self.process(id)?.resume()
     }
 
     /// SIGTERM; does not wait.
-    pub fn send_sigterm(&mut self, id: u64) -> anyhow::Result<()> {
+    pub(crate) fn send_sigterm(&mut self, id: u64) -> anyhow::Result<()> {
         self.process(id)?.send_sigterm()
     }
 
     /// Sends SIGTERM and waits for a clean exit.
+    ///
+    /// # Errors
+    /// The node is not running, does not exit within [`READY_TIMEOUT`], or exits with an error.
     pub async fn terminate(&mut self, id: u64) -> anyhow::Result<()> {
         let status = self.process(id)?.terminate(READY_TIMEOUT).await?;
         self.node_mut(id)?.process = None;
@@ -277,6 +316,9 @@ impl Cluster {
     }
 
     /// Waits for a node to exit on its own, and returns its exit status and full log.
+    ///
+    /// # Errors
+    /// The node is not running, does not exit within [`READY_TIMEOUT`], or its log cannot be read.
     pub async fn exited(&mut self, id: u64) -> anyhow::Result<(ExitStatus, String)> {
         let status = self.process(id)?.exited(READY_TIMEOUT).await?;
         self.node_mut(id)?.process = None;
@@ -284,7 +326,7 @@ impl Cluster {
     }
 
     /// If the node has exited on its own, marks it as stopped and returns its exit status.
-    pub fn try_exited(&mut self, id: u64) -> anyhow::Result<Option<ExitStatus>> {
+    pub(crate) fn try_exited(&mut self, id: u64) -> anyhow::Result<Option<ExitStatus>> {
         let node = self.node_mut(id)?;
         let Some(process) = &mut node.process else { return Ok(None) };
         let ended = process.try_exited()?;
@@ -295,6 +337,9 @@ impl Cluster {
     }
 
     /// Deletes the data of a stopped node.
+    ///
+    /// # Errors
+    /// The node is unknown or still running, or its data directory cannot be removed.
     pub fn wipe(&mut self, id: u64) -> anyhow::Result<()> {
         ensure!(self.node(id)?.process.is_none(), "node {id} is still running");
         std::fs::remove_dir_all(self.data_dir(id)).with_context(|| format!("wipe node {id}"))
@@ -306,6 +351,9 @@ impl Cluster {
     }
 
     /// The network of a cluster whose nodes have namespaces.
+    ///
+    /// # Errors
+    /// The cluster uses the loopback device.
     pub fn network(&self) -> anyhow::Result<&Network> {
         self.network.as_ref().context("the cluster uses the loopback device, not network namespaces")
     }

@@ -9,7 +9,7 @@ use crate::disk::{FaultDisk, PowerLoss};
 
 impl Cluster {
     /// The faulty disk under a node.
-    pub fn disk(&self, id: u64) -> anyhow::Result<&FaultDisk> {
+    pub(crate) fn disk(&self, id: u64) -> anyhow::Result<&FaultDisk> {
         self.node(id)?.disk.as_ref().with_context(|| format!("node {id} has no fault-injecting disk"))
     }
 
@@ -19,14 +19,16 @@ impl Cluster {
 
     /// Kills running nodes simultaneously: all are paused before any gets SIGKILL. With `power`, their disks
     /// lose power at the same moment and have it back on return. Fails if a node had already exited.
-    pub fn crash(&mut self, ids: &[u64], power: Option<PowerLoss>) -> anyhow::Result<()> {
+    pub(crate) fn crash(&mut self, ids: &[u64], power: Option<PowerLoss>) -> anyhow::Result<()> {
         for &id in ids {
             let ended = self.process(id)?.try_exited()?;
             ensure!(ended.is_none(), "node {id} exited unexpectedly: {ended:?}");
             self.pause(id)?;
         }
         if power.is_some() {
-            self.disks(ids)?.into_iter().for_each(FaultDisk::power_off);
+            for disk in self.disks(ids)? {
+                disk.power_off();
+            }
         }
         ids.iter().try_for_each(|&id| self.kill(id))?;
         if let Some(how) = power {
@@ -39,7 +41,7 @@ impl Cluster {
     }
 
     /// Cuts the power to the disk of a stopped node.
-    pub fn lose_power(&mut self, id: u64, how: PowerLoss) -> anyhow::Result<()> {
+    pub(crate) fn lose_power(&mut self, id: u64, how: PowerLoss) -> anyhow::Result<()> {
         ensure!(self.node(id)?.process.is_none(), "node {id} is still running");
         let disk = self.disk(id)?;
         disk.power_off();
@@ -58,6 +60,9 @@ impl Cluster {
     }
 
     /// Everything a node has logged so far.
+    ///
+    /// # Errors
+    /// The log file cannot be read, for example because the node has never started.
     pub fn log_text(&self, id: u64) -> anyhow::Result<String> {
         Ok(std::fs::read_to_string(self.log(id))?)
     }

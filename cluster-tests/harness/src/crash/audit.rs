@@ -40,7 +40,7 @@ impl Audit {
     }
 
     /// Rereads every key, rotating through the nodes, and checks that it is unchanged.
-    pub async fn check(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    pub(crate) async fn check(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let nodes = cluster.endpoints();
         let mut client = Client::default();
         for (at, (key, expected)) in self.last.iter().enumerate() {

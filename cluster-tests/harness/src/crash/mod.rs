@@ -46,6 +46,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUND_MAX: Duration = Duration::from_secs(60);
 
 /// Runs all rounds; prints progress to `out`.
+///
+/// # Errors
+/// The cluster does not start, or a round fails. The error includes the command that reproduces the run.
 pub async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()> {
     let options = Options {
         groups: Some(GROUPS),

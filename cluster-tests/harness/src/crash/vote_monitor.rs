@@ -63,7 +63,7 @@ impl Votes {
     }
 
     /// Returns an error if any vote went backwards.
-    pub fn verdict(&self) -> anyhow::Result<()> {
+    pub(crate) fn verdict(&self) -> anyhow::Result<()> {
         ensure!(self.regressions.is_empty(), "a vote was forgotten: {}", self.regressions.join("; "));
         Ok(())
     }
@@ -78,7 +78,7 @@ pub struct VoteMonitor {
 
 impl VoteMonitor {
     /// Starts monitoring every replica of every group on all running nodes.
-    pub async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+    pub(crate) async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let mut groups = admin::data_groups(cluster).await?;
         groups.push(0);
         let votes = Arc::new(Mutex::new(Votes::default()));
@@ -98,7 +98,7 @@ impl VoteMonitor {
     }
 
     /// Returns an error if any vote went backwards.
-    pub fn verdict(&self) -> anyhow::Result<()> {
+    pub(crate) fn verdict(&self) -> anyhow::Result<()> {
         self.votes.lock().unwrap_or_else(PoisonError::into_inner).verdict()
     }
 

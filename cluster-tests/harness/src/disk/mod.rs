@@ -31,7 +31,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use fuser::{BackgroundSession, Config, MountOption};
 use rustix::mount::{UnmountFlags, unmount};
 
@@ -43,14 +43,17 @@ use self::state::State;
 /// The number of FUSE threads, so that a slow call does not block the others.
 const THREADS: usize = 2;
 
-/// Checks that fault disks can be mounted on this machine. The error says what is missing.
-pub fn available() -> Result<(), String> {
+/// Checks that fault disks can be mounted on this machine.
+///
+/// # Errors
+/// The process is not root, or cannot open `/dev/fuse`.
+pub fn available() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
-        return Err("mounting a file system needs root".to_owned());
+        bail!("mounting a file system needs root");
     }
     match std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse") {
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("/dev/fuse: {error}")),
+        Err(error) => Err(anyhow!("/dev/fuse: {error}")),
     }
 }
 
@@ -84,7 +87,7 @@ pub struct FaultDisk {
 
 impl FaultDisk {
     /// Mounts an empty disk at `dir`, which must exist. `seed` determines all its random choices.
-    pub fn mount(dir: &Path, seed: u64) -> anyhow::Result<Self> {
+    pub(crate) fn mount(dir: &Path, seed: u64) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared::new(seed));
         let mut config = Config::default();
         config.mount_options =
@@ -121,7 +124,7 @@ impl FaultDisk {
     }
 
     /// Flips the bits `mask` in one byte of a file. `path` is relative to [`FaultDisk::dir`].
-    pub fn flip(&self, path: &Path, offset: usize, mask: u8) -> anyhow::Result<()> {
+    pub(crate) fn flip(&self, path: &Path, offset: usize, mask: u8) -> anyhow::Result<()> {
         let mut state = self.shared.lock();
         let inode = state.tree.resolve(path)?;
         ensure!(state.tree.file_mut(inode)?.flip(offset, mask), "{} has no byte {offset}", path.display());
@@ -129,6 +132,9 @@ impl FaultDisk {
     }
 
     /// Returns the contents of a file. `path` is relative to [`FaultDisk::dir`].
+    ///
+    /// # Errors
+    /// The path does not name a file.
     pub fn read(&self, path: &Path) -> anyhow::Result<Vec<u8>> {
         let state = self.shared.lock();
         let inode = state.tree.resolve(path)?;
@@ -146,7 +152,7 @@ impl FaultDisk {
     }
 
     /// Copies every file into a real directory, for debugging.
-    pub fn export(&self, to: &Path) -> io::Result<()> {
+    pub(crate) fn export(&self, to: &Path) -> io::Result<()> {
         let state = self.shared.lock();
         for path in state.tree.files().keys() {
             let target = to.join(path);

@@ -52,6 +52,9 @@ pub struct Plan {
 
 impl Plan {
     /// Runs the plan and prints a report. The run stops at the first error of a client.
+    ///
+    /// # Errors
+    /// A client receives an error, a write is lost or duplicated, or the cluster fails or times out.
     pub async fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
         let Self { kills, pauses, groups, seed, .. } = self;
         writeln!(

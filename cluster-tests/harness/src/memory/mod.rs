@@ -53,12 +53,15 @@ impl Plan {
         resident_max(self.memory_max)
     }
 
-    /// Runs the test and prints each node's peak memory usage. Fails if a node exceeded the limit or exited
-    /// unexpectedly, or if a write was rejected with `OOM`.
+    /// Runs the test and prints each node's peak memory usage.
+    ///
+    /// # Errors
+    /// A node exceeded the limit or exited unexpectedly, nothing was written, or a write was rejected with
+    /// `OOM`.
     pub async fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
         let is_limited = memory_limit::available();
         if let Err(why) = &is_limited {
-            writeln!(out, "running without a cgroup memory limit: {why}")?;
+            writeln!(out, "running without a cgroup memory limit: {why:#}")?;
         }
         let options = Options {
             groups: Some(self.groups),

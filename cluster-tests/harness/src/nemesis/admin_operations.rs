@@ -58,7 +58,7 @@ impl Job {
             let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::vote(node, self.group)).await else { continue };
             let voters = view.summary.voters;
             let learners = view.summary.learners;
-            let Some((method, path, body)) = self.choose(&voters, &learners) else {
+            let Some(AdminRequest { method, path, body }) = self.choose(&voters, &learners) else {
                 return "nothing to change".to_owned();
             };
             let shown_body = if body.is_null() { String::new() } else { format!(" {body}") };
@@ -70,17 +70,21 @@ impl Job {
     }
 
     /// Chooses the request, given the group's current members.
-    fn choose(&self, voters: &[u64], learners: &[u64]) -> Option<(Method, String, Value)> {
+    fn choose(&self, voters: &[u64], learners: &[u64]) -> Option<AdminRequest> {
         let group = format!("/v1/cluster/groups/{}", self.group);
         let pick = |from: &[u64]| from.get(self.random_bits as usize % from.len().max(1)).copied();
         let outside: Vec<u64> = self.nodes.iter().copied().filter(|id| !voters.contains(id)).collect();
         let out_of_both: Vec<u64> = outside.iter().copied().filter(|id| !learners.contains(id)).collect();
         let wait = if self.keeps_redundancy { VERIFY_CHANGE_WAIT } else { CHANGE_WAIT };
-        let add = |to: &str, node: u64| {
-            (Method::POST, format!("{group}/{to}?wait={wait}"), json!({ "node": node }))
+        let add = |to: &str, node: u64| AdminRequest {
+            method: Method::POST,
+            path: format!("{group}/{to}?wait={wait}"),
+            body: json!({ "node": node }),
         };
-        let remove = |from: &str, node: u64| {
-            (Method::DELETE, format!("{group}/{from}/{node}?wait={wait}"), Value::Null)
+        let remove = |from: &str, node: u64| AdminRequest {
+            method: Method::DELETE,
+            path: format!("{group}/{from}/{node}?wait={wait}"),
+            body: Value::Null,
         };
         match self.kind {
             Kind::Voter if self.keeps_redundancy && voters.len() > VOTERS_MIN => {
@@ -99,19 +103,37 @@ impl Job {
                 (_, Some(node)) => Some(add("learners", node)),
                 (learner, None) => learner.map(|node| remove("learners", node)),
             },
-            Kind::Leader => {
-                pick(voters).map(|node| (Method::PUT, format!("{group}/leader"), json!({ "node": node })))
-            }
+            Kind::Leader => pick(voters).map(|node| AdminRequest {
+                method: Method::PUT,
+                path: format!("{group}/leader"),
+                body: json!({ "node": node }),
+            }),
             Kind::Slots => {
                 let one = self.random_bits % u64::from(SLOTS);
                 let other = (self.random_bits >> 32) % u64::from(SLOTS);
                 let body = json!({ "first": one.min(other), "last": one.max(other), "to": self.group });
-                Some((Method::POST, format!("/v1/cluster/slots?wait={CHANGE_WAIT}"), body))
+                Some(AdminRequest {
+                    method: Method::POST,
+                    path: format!("/v1/cluster/slots?wait={CHANGE_WAIT}"),
+                    body,
+                })
             }
-            Kind::Backup => Some((Method::POST, "/v1/backup".to_owned(), json!({}))),
-            _ => Some((Method::POST, format!("{group}/snapshot"), Value::Null)),
+            Kind::Backup => {
+                Some(AdminRequest { method: Method::POST, path: "/v1/backup".to_owned(), body: json!({}) })
+            }
+            _ => Some(AdminRequest {
+                method: Method::POST,
+                path: format!("{group}/snapshot"),
+                body: Value::Null,
+            }),
         }
     }
+}
+
+struct AdminRequest {
+    method: Method,
+    path: String,
+    body: Value,
 }
 
 /// Requests the removal of a node. Returns whether the request was certainly rejected, and a description of
@@ -204,7 +226,8 @@ mod tests {
             random_bits,
             events,
         };
-        job.choose(voters, learners).map(|(method, path, body)| format!("{method} {path} {body}"))
+        job.choose(voters, learners)
+            .map(|AdminRequest { method, path, body }| format!("{method} {path} {body}"))
     }
 
     #[test]

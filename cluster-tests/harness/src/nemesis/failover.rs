@@ -96,7 +96,7 @@ impl FailoverLog {
     }
 
     /// Checks a history that is sorted by call time.
-    pub(super) fn check(&self, history: &[Operation]) -> Result<Coverage, String> {
+    pub(super) fn check(&self, history: &[Operation]) -> anyhow::Result<Coverage> {
         let timeline = Timeline {
             nodes: self.nodes.clone(),
             impairments: self.impairments.iter().map(|(_, impairment)| *impairment).collect(),
@@ -104,7 +104,7 @@ impl FailoverLog {
             failover_ns: FAILOVER.as_nanos() as u64,
             recovery_ns: RECOVERY.as_nanos() as u64,
         };
-        timeline.check(&requests(history))
+        Ok(timeline.check(&requests(history))?)
     }
 
     fn add(&mut self, until_end_of: Option<u64>, effect: Effect, from_ns: u64) {

@@ -49,7 +49,7 @@ pub struct Events {
 
 impl Events {
     /// Creates a fault log in a directory. `epoch` is the zero of the history's clock.
-    pub fn create(dir: &Path, epoch: Instant) -> anyhow::Result<Self> {
+    pub(crate) fn create(dir: &Path, epoch: Instant) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         Ok(Self { file: Arc::new(Mutex::new(file)), epoch })
@@ -66,6 +66,9 @@ impl Events {
 }
 
 /// Reads a log.
+///
+/// # Errors
+/// The file cannot be read, or a line is not an event.
 pub fn read(path: &Path) -> anyhow::Result<Vec<Event>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     text.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()

@@ -77,7 +77,7 @@ impl Injector<'_> {
         }
         self.reserved.extend(&victims);
         let detail = power.map_or_else(String::new, |how| format!("{how:?}"));
-        Ok(Some((victims.clone(), Undo::Start(victims), detail)))
+        Ok(Some(Injected { nodes: victims.clone(), undo: Undo::Start(victims), detail }))
     }
 
     /// Sends SIGTERM to the node at this position of a rolling restart, unless another fault is using it.
@@ -89,7 +89,7 @@ impl Injector<'_> {
         }
         self.cluster.send_sigterm(id)?;
         self.reserved.insert(id);
-        Ok(Some((vec![id], Undo::Restart(id), String::new())))
+        Ok(Some(Injected { nodes: vec![id], undo: Undo::Restart(id), detail: String::new() }))
     }
 
     async fn pause(
@@ -104,7 +104,7 @@ impl Injector<'_> {
         }
         victims.iter().try_for_each(|&id| self.cluster.pause(id))?;
         self.reserved.extend(&victims);
-        Ok(Some((victims.clone(), Undo::Resume(victims), String::new())))
+        Ok(Some(Injected { nodes: victims.clone(), undo: Undo::Resume(victims), detail: String::new() }))
     }
 
     async fn starve(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
@@ -113,7 +113,11 @@ impl Injector<'_> {
         let tasks = self.starving.entry(number).or_default();
         tasks.spawn(cpu_starvation::starve(self.cluster.pid(id)?, pause));
         self.reserved.insert(id);
-        Ok(Some((vec![id], Undo::Resume(vec![id]), format!("stopped for {pause:?} at a time"))))
+        Ok(Some(Injected {
+            nodes: vec![id],
+            undo: Undo::Resume(vec![id]),
+            detail: format!("stopped for {pause:?} at a time"),
+        }))
     }
 
     async fn network(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> anyhow::Result<Injected> {
@@ -145,7 +149,7 @@ impl Injector<'_> {
             nodes.into_iter().filter(|node| links.iter().any(|(from, to)| from == node || to == node));
         let concerned = concerned.collect();
         self.cluster.network()?.update_faults(|weather| weather.add(number, links, conditions));
-        Ok((concerned, Undo::HealNetwork(number), detail))
+        Ok(Injected { nodes: concerned, undo: Undo::HealNetwork(number), detail })
     }
 
     async fn disk(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
@@ -166,7 +170,7 @@ impl Injector<'_> {
         }
         let detail =
             if kind == Kind::SlowDisk { format!("{sync:?}") } else { format!("{free_bytes} bytes left") };
-        Ok(Some((victims.clone(), Undo::Disk(victims), detail)))
+        Ok(Some(Injected { nodes: victims.clone(), undo: Undo::Disk(victims), detail }))
     }
 
     async fn failing_disk(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
@@ -183,7 +187,11 @@ impl Injector<'_> {
             None => faults.read_only = true,
         });
         self.reserved.insert(id);
-        Ok(Some((vec![id], Undo::FailedDisk(id), format!("{detail} after {after}"))))
+        Ok(Some(Injected {
+            nodes: vec![id],
+            undo: Undo::FailedDisk(id),
+            detail: format!("{detail} after {after}"),
+        }))
     }
 
     async fn wall(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
@@ -192,7 +200,11 @@ impl Injector<'_> {
         let sign = if random.random() { 1 } else { -1 };
         let offset_s = sign * STEPS_S.choose(random).unwrap_or(&1);
         victims.iter().try_for_each(|&id| self.cluster.step_wall(id, offset_s))?;
-        Ok(Some((victims.clone(), Undo::Wall(victims), format!("{offset_s:+} s"))))
+        Ok(Some(Injected {
+            nodes: victims.clone(),
+            undo: Undo::Wall(victims),
+            detail: format!("{offset_s:+} s"),
+        }))
     }
 
     async fn change(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> Option<Injected> {
@@ -211,7 +223,7 @@ impl Injector<'_> {
             events: self.events.clone(),
         };
         self.jobs.spawn(job.run());
-        Some((vec![], Undo::Nothing, format!("group {group}")))
+        Some(Injected { nodes: vec![], undo: Undo::Nothing, detail: format!("group {group}") })
     }
 }
 

@@ -73,8 +73,11 @@ pub struct NemesisOptions {
     pub limits_latency: bool,
 }
 
-/// Checks whether this machine can run nemesis rounds. The error says why not.
-pub fn available() -> Result<(), String> {
+/// Checks whether this machine can run nemesis rounds.
+///
+/// # Errors
+/// As for [`netns::available`] and [`disk::available`].
+pub fn available() -> anyhow::Result<()> {
     netns::available()?;
     disk::available()
 }
@@ -86,6 +89,10 @@ pub fn kinds() -> Vec<Kind> {
 }
 
 /// Runs rounds, printing one line for each and the totals at the end. Returns whether all passed.
+///
+/// # Errors
+/// The results file is unusable or belongs to another seed, or printing fails. A failed round is not an
+/// error.
 pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Result<bool> {
     let started = Instant::now();
     let results = ResultLog::open(options.resume.as_deref(), options.seed)?;
@@ -131,7 +138,10 @@ pub fn command(plan: &Plan, options: &NemesisOptions) -> String {
     )
 }
 
-/// Runs a single round, on a machine that may be busy. Returns an error that describes any failure.
+/// Runs a single round, on a machine that may be busy.
+///
+/// # Errors
+/// The round fails. The message describes the failure, and has the command that reproduces it.
 pub async fn run_one(seed: u64, duration: Duration) -> anyhow::Result<RoundRecord> {
     let options = NemesisOptions {
         seed,

@@ -60,7 +60,11 @@ impl Injector<'_> {
         });
         let after =
             [AfterRemoval::Gone, AfterRemoval::Zombie, AfterRemoval::WipedZombie][random.random_range(0..3)];
-        Ok(Some((vec![id], Undo::Replace(id, after), format!("through {via}, {after:?} then"))))
+        Ok(Some(Injected {
+            nodes: vec![id],
+            undo: Undo::Replace(id, after),
+            detail: format!("through {via}, {after:?} then"),
+        }))
     }
 
     /// Replaces a removed node with a new one. Does nothing if the node is still in the cluster.

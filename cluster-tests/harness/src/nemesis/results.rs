@@ -126,7 +126,7 @@ pub struct ResultLog {
 
 impl ResultLog {
     /// Reads the rounds in a file and opens it for appending. Without a path, nothing is stored.
-    pub fn open(path: Option<&Path>, seed: u64) -> anyhow::Result<Self> {
+    pub(crate) fn open(path: Option<&Path>, seed: u64) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self { earlier: Vec::new(), file: None }) };
         let context = || format!("results file {}", path.display());
         let mut file =
@@ -159,7 +159,7 @@ impl ResultLog {
     }
 
     /// Adds a round.
-    pub fn append(&self, entry: &RoundRecord) -> anyhow::Result<()> {
+    pub(crate) fn append(&self, entry: &RoundRecord) -> anyhow::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         writeln!(file, "{}", serde_json::to_string(entry)?).context("append to the results file")

@@ -267,7 +267,7 @@ async fn check_history(
     (entry.operations, entry.failed, entry.unknown) =
         (history.len(), of(Outcome::Fail), of(Outcome::Unknown));
     if moves_slots {
-        for operation in history.iter_mut() {
+        for operation in &mut history {
             operation.time_ms = None;
         }
     }

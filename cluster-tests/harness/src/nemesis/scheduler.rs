@@ -47,8 +47,14 @@ pub(super) enum Undo {
     Nothing,
 }
 
-/// An injected fault: its victims, how to undo it, and human-readable details.
-pub(super) type Injected = (Vec<u64>, Undo, String);
+/// An injected fault.
+pub(super) struct Injected {
+    /// The victims.
+    pub(super) nodes: Vec<u64>,
+    pub(super) undo: Undo,
+    /// The details for the fault log.
+    pub(super) detail: String,
+}
 
 /// A fault that has started and not yet ended.
 #[derive(Debug)]
@@ -119,7 +125,7 @@ impl<'a> Injector<'a> {
         injected: &mut BTreeMap<String, u64>,
     ) -> anyhow::Result<()> {
         let mut started = Instant::now();
-        for (number, at, edge) in schedule(plan) {
+        for ScheduledEdge { number, at, edge } in schedule(plan) {
             let due = started + at.min(plan.duration);
             sleep_until(due).await;
             if plan.profile != Profile::Stress && edge == Edge::Begin {
@@ -148,7 +154,9 @@ impl<'a> Injector<'a> {
         let from_ns = self.failover.now_ns();
         let leaders = self.votes.leaders();
         let injected = self.inject(number, planned, &mut random).await;
-        let Some((nodes, undo, detail)) = injected.with_context(|| format!("fault {number}, {name}"))? else {
+        let Some(Injected { nodes, undo, detail }) =
+            injected.with_context(|| format!("fault {number}, {name}"))?
+        else {
             return Ok(false);
         };
         self.failover.begin(number, planned.kind, &nodes, from_ns, &leaders);
@@ -236,13 +244,21 @@ impl<'a> Injector<'a> {
     }
 }
 
+/// The start or the end of a fault.
+struct ScheduledEdge {
+    /// The fault's index in the plan.
+    number: u64,
+    at: Duration,
+    edge: Edge,
+}
+
 /// The start and end events of all faults, in time order.
-fn schedule(plan: &Plan) -> Vec<(u64, Duration, Edge)> {
-    let mut all: Vec<(u64, Duration, Edge)> = Vec::new();
+fn schedule(plan: &Plan) -> Vec<ScheduledEdge> {
+    let mut all = Vec::new();
     for (number, fault) in (0..).zip(&plan.faults) {
-        all.push((number, fault.at, Edge::Begin));
-        all.push((number, fault.at + fault.duration, Edge::End));
+        all.push(ScheduledEdge { number, at: fault.at, edge: Edge::Begin });
+        all.push(ScheduledEdge { number, at: fault.at + fault.duration, edge: Edge::End });
     }
-    all.sort_by_key(|(_, at, _)| *at);
+    all.sort_by_key(|event| event.at);
     all
 }

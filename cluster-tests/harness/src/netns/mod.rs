@@ -22,11 +22,12 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use anyhow::Context;
+use anyhow::{Context as _, bail};
 
 use self::conditions::{CLIENTS, End, NetworkFaults};
 use self::switch::Switch;
 pub use self::user_namespace::acquire_privileges;
+use crate::ports::ListenAddresses;
 
 /// Last byte of the clients' address.
 const CLIENTS_BYTE: u8 = 254;
@@ -43,16 +44,19 @@ const NETWORKS_MAX: u32 = 100;
 /// The prefix of namespace names. The process id follows it.
 const NAME_PREFIX: &str = "quorate-";
 
-/// Checks that networks can be created on this machine. The error says what is missing.
-pub fn available() -> Result<(), String> {
+/// Checks that networks can be created on this machine.
+///
+/// # Errors
+/// The process is not root, cannot open `/dev/net/tun`, or cannot run `ip` or `nsenter`.
+pub fn available() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
-        return Err("network namespaces need root".to_owned());
+        bail!("network namespaces need root");
     }
     if let Err(error) = std::fs::OpenOptions::new().read(true).write(true).open("/dev/net/tun") {
-        return Err(format!("/dev/net/tun: {error}"));
+        bail!("/dev/net/tun: {error}");
     }
     for (program, argument) in [("ip", "-V"), ("nsenter", "-V")] {
-        shell::run(program, &[argument], "").map_err(|error| format!("{error:#}"))?;
+        shell::run(program, &[argument], "")?;
     }
     Ok(())
 }
@@ -76,7 +80,7 @@ impl std::fmt::Debug for Network {
 impl Network {
     /// Creates a network with only the clients' endpoint. `seed` determines all its random choices. Also
     /// removes the leftovers of killed processes.
-    pub fn new(seed: u64) -> anyhow::Result<Self> {
+    pub(crate) fn new(seed: u64) -> anyhow::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         cleanup::leftovers()?;
         let number = COUNT.fetch_add(1, Ordering::Relaxed) % NETWORKS_MAX;
@@ -92,7 +96,7 @@ impl Network {
     }
 
     /// Creates a node's namespace.
-    pub fn add(&mut self, node: u64) -> anyhow::Result<()> {
+    pub(crate) fn add(&mut self, node: u64) -> anyhow::Result<()> {
         let name = self.name(node);
         let device = self.device(node);
         shell::run("ip", &["netns", "add", &name], "")?;
@@ -108,17 +112,17 @@ impl Network {
     }
 
     /// Removes a node's namespace.
-    pub fn remove(&mut self, node: u64) -> anyhow::Result<()> {
+    pub(crate) fn remove(&mut self, node: u64) -> anyhow::Result<()> {
         self.switch.detach(node);
         self.nodes.remove(&node);
         shell::run("ip", &["netns", "del", &self.name(node)], "")?;
         Ok(())
     }
 
-    /// Returns a node's listen addresses: HTTP, peer, and the standalone and cluster Redis ports.
-    pub fn listeners(&self, node: u64) -> (SocketAddr, SocketAddr, [SocketAddr; 2]) {
+    /// Returns a node's listen addresses.
+    pub(crate) fn listeners(&self, node: u64) -> ListenAddresses {
         let at = |port| SocketAddr::from((self.address(node), port));
-        (at(HTTP_PORT), at(PEER_PORT), RESP_PORTS.map(at))
+        ListenAddresses { http: at(HTTP_PORT), peer: at(PEER_PORT), resp: RESP_PORTS.map(at) }
     }
 
     /// Returns the command prefix that executes a command in a node's namespace without forking.

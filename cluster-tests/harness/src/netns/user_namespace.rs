@@ -32,7 +32,7 @@ const PROBE: &str =
 pub fn acquire_privileges() -> anyhow::Result<()> {
     std::fs::File::options().read(true).write(true).open("/dev/net/tun").context("/dev/net/tun")?;
     if rustix::process::geteuid().is_root() {
-        super::available().map_err(anyhow::Error::msg)?;
+        super::available()?;
         // Root in a container may lack the capabilities.
         return Network::new(0)?.add(1);
     }

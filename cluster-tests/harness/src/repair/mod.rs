@@ -66,11 +66,18 @@ impl Plan {
     }
 
     /// Runs the repair, and prints the measurements of each phase.
+    ///
+    /// # Errors
+    /// A phase fails, the new node does not need exactly one transfer, or a node exceeds its documented
+    /// memory or disk usage.
     pub async fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
         with_cluster(3, self.options.clone(), async |cluster| self.run_on(cluster, out).await).await
     }
 
     /// Runs the same phases with `redis-server` and one replica.
+    ///
+    /// # Errors
+    /// A phase fails, or the run times out.
     pub async fn run_redis(&self, out: &mut impl Write) -> anyhow::Result<()> {
         tokio::time::timeout(TIMEOUT, redis::run(self, out)).await?
     }
@@ -176,7 +183,8 @@ fn is_transfer(log_line: &str) -> bool {
 /// Runs a command with its default timeout. Its output is the error if it fails.
 async fn quorate(node: SocketAddr, arguments: &[&str]) -> anyhow::Result<()> {
     let endpoint = format!("--endpoint=http://{node}");
-    let (code, out, errors) = process::run(binary::quorate()?, &[arguments, &[&endpoint]].concat()).await?;
+    let process::RunOutput { code, stdout: out, stderr: errors } =
+        process::run(binary::quorate()?, &[arguments, &[&endpoint]].concat()).await?;
     ensure!(code == 0, "quorate {arguments:?}: {out}{errors}");
     Ok(())
 }

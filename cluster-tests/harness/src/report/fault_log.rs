@@ -4,7 +4,7 @@
 //! instantaneous fault, such as a kill, may omit the end. Faults may overlap.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use anyhow::Context;
@@ -41,16 +41,17 @@ pub struct FaultEvent {
     pub nodes: Vec<u64>,
 }
 
+#[cfg(test)]
 impl FaultEvent {
     /// Appends this event to a fault log.
-    pub fn append(&self, to: &mut impl Write) -> anyhow::Result<()> {
+    pub(crate) fn append(&self, to: &mut impl std::io::Write) -> anyhow::Result<()> {
         serde_json::to_writer(&mut *to, self)?;
         to.write_all(b"\n").context("write a fault event")
     }
 }
 
 /// Reads a fault log. A missing file is an empty log.
-pub fn read(path: &Path) -> anyhow::Result<Vec<FaultEvent>> {
+pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<FaultEvent>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         opened => opened.with_context(|| format!("open {}", path.display()))?,

@@ -133,7 +133,7 @@ impl Report {
     }
 
     /// Writes the HTML and JSON reports into a directory.
-    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let json = serde_json::to_vec_pretty(self)?;
         for (name, content) in [(PAGE, page::html(self).into_bytes()), (JSON, json)] {
             let path = dir.join(name);
@@ -144,6 +144,10 @@ impl Report {
 }
 
 /// Checks the history in a directory again, and writes the report next to it.
+///
+/// # Errors
+/// The history, the fault log or the run metadata cannot be read, or the report cannot be written. A
+/// violation in the history is not an error.
 pub fn write(dir: &Path) -> anyhow::Result<Report> {
     let history = history::read(&dir.join(HISTORY))?;
     let faults = fault_log::read(&dir.join(FAULTS))?;

@@ -56,14 +56,14 @@ impl Run {
     }
 
     /// Writes the metadata into a run's directory.
-    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(FILE);
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         serde_json::to_writer_pretty(file, self).with_context(|| format!("write {}", path.display()))
     }
 
     /// Reads the metadata from a run's directory. Returns the default if the file is missing.
-    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),

@@ -59,6 +59,10 @@ pub enum Scenario {
 
 impl Scenario {
     /// Runs the scenario on a cluster of three.
+    ///
+    /// # Errors
+    /// Writes stall, the cluster mishandles the fault, the history does not pass the check, or the replicas
+    /// do not converge. The error names the scenario and the seed.
     pub async fn run(self, seed: u64) -> anyhow::Result<()> {
         let options = Options {
             groups: Some(1),

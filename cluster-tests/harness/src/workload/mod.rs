@@ -119,6 +119,9 @@ impl Workload {
 
 impl RunningWorkload {
     /// Waits until `count` more writes have been acknowledged, each within `pause_max` of the one before.
+    ///
+    /// # Errors
+    /// No write is acknowledged for `pause_max`.
     pub async fn await_writes(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
         wait::grows("another write is acknowledged", &self.shared.acknowledged, count, pause_max).await
     }
@@ -140,6 +143,9 @@ impl RunningWorkload {
 
     /// Stops the clients, reads every key once more at every running node, and checks the history. The
     /// history is saved in the cluster's directory.
+    ///
+    /// # Errors
+    /// [`Self::finish`] fails, or the history cannot be saved or does not pass the check.
     pub async fn stop_and_check(self, cluster: &Cluster, keys: u64) -> anyhow::Result<Vec<Operation>> {
         let seed = self.seed;
         let nodes = cluster.endpoints_for(self.shared.protocol);
@@ -148,6 +154,9 @@ impl RunningWorkload {
 
     /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so
     /// the times that the operations on a key report cannot be compared.
+    ///
+    /// # Errors
+    /// As for [`Self::stop_and_check`].
     pub async fn stop_and_check_after_migration(
         self,
         cluster: &Cluster,
@@ -173,6 +182,9 @@ impl RunningWorkload {
 
     /// Stops the clients and reads every key once more at these nodes, including the `keys` registers even if
     /// unused. Returns the complete history, sorted by call time.
+    ///
+    /// # Errors
+    /// A client has failed, or a final read does not succeed.
     pub async fn finish(mut self, nodes: &[(u64, SocketAddr)], keys: u64) -> anyhow::Result<Vec<Operation>> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut history = self.clients.join_next().await.context("the client task is missing")???;

@@ -138,7 +138,10 @@ impl Nemesis {
         }
         if let Undo::HealLinks(links) = undo {
             let usual = cluster.plan.link;
-            return links.into_iter().for_each(|(from, to)| cluster.network.set_link(from, to, usual));
+            for (from, to) in links {
+                cluster.network.set_link(from, to, usual);
+            }
+            return;
         }
         let (Undo::Start(number)
         | Undo::Resume(number)

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
+
 use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
@@ -26,11 +28,11 @@ impl Invariant for ElectionSafety {
         }
         let (leadership, confirmed) = replica.vote;
         if leadership.node != replica.node || !confirmed {
-            return Err(format!("it acts as leader with the vote {:?}", replica.vote));
+            bail!("it acts as leader with the vote {:?}", replica.vote);
         }
         let process = *self.leaders.entry((replica.group, leadership)).or_insert(replica.process);
         if process != replica.process {
-            return Err(format!("processes {process} and {} both led in {leadership:?}", replica.process));
+            bail!("processes {process} and {} both led in {leadership:?}", replica.process);
         }
         Ok(())
     }

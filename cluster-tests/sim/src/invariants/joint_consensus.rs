@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::anyhow;
+
 use super::{Invariant, InvariantResult, Leadership, Members, Replica};
 
 /// Maximum number of voters in a simulation, counting old and new ones.
@@ -33,7 +35,7 @@ impl Invariant for JointMembers {
         if before == *now || quorums_intersect(&before.voters, &now.voters) {
             return Ok(());
         }
-        Err(format!("quorums of {:?} and {:?} can be disjoint", before.voters, now.voters))
+        Err(anyhow!("quorums of {:?} and {:?} can be disjoint", before.voters, now.voters))
     }
 }
 

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
+
 use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
@@ -23,12 +25,12 @@ impl Invariant for LeaderAppendOnly {
         let (true, Some(last)) = (leads, replica.last) else { return Ok(()) };
         let before = self.last.insert((replica.group, replica.vote.0), last);
         if before.is_some_and(|before| last.index < before.index) {
-            return Err(format!("its log went from {before:?} back to {last:?} while it led"));
+            bail!("its log went from {before:?} back to {last:?} while it led");
         }
         let foreign = |id: &&LogId| before.is_some_and(|before| id.index <= before.index);
         match replica.new_entries.iter().find(foreign) {
             Some(id) => {
-                Err(format!("as leader, with its log at {before:?}, it replaced an entry with {id:?}"))
+                Err(anyhow!("as leader, with its log at {before:?}, it replaced an entry with {id:?}"))
             }
             None => Ok(()),
         }

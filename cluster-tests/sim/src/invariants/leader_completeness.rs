@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::bail;
+
 use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
@@ -26,10 +28,7 @@ impl Invariant for LeaderCompleteness {
                 known.by < replica.vote.0 && replica.last.is_none_or(|last| last.index < known.index)
             });
             if lacks {
-                return Err(format!(
-                    "it became leader with its log at {:?}, but {known:?} is committed",
-                    replica.last
-                ));
+                bail!("it became leader with its log at {:?}, but {known:?} is committed", replica.last);
             }
         }
         let newest = known.into_iter().chain(replica.committed).max_by_key(|id| id.index);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
+
 use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
@@ -21,11 +23,11 @@ impl Invariant for LogMatching {
             let first = pair[0];
             let second = pair[1];
             if second.index != first.index + 1 || second.by < first.by {
-                return Err(format!("{second:?} cannot follow {first:?}"));
+                bail!("{second:?} cannot follow {first:?}");
             }
             let known = *self.before.entry((replica.group, second)).or_insert(first);
             if known != first {
-                return Err(format!("{second:?} follows {first:?} here, but followed {known:?} elsewhere"));
+                bail!("{second:?} follows {first:?} here, but followed {known:?} elsewhere");
             }
         }
         Ok(())

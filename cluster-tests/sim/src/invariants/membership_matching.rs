@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::anyhow;
+
 use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
@@ -24,6 +26,6 @@ impl Invariant for SameMembers {
         if known == voters {
             return Ok(());
         }
-        Err(format!("{at:?} sets the voters to {voters:?} here, but to {known:?} elsewhere"))
+        Err(anyhow!("{at:?} sets the voters to {voters:?} here, but to {known:?} elsewhere"))
     }
 }

@@ -96,7 +96,7 @@ pub struct Replica {
 }
 
 /// The result of an invariant check. The error describes the violation.
-pub(crate) type InvariantResult = Result<(), String>;
+pub(crate) type InvariantResult = anyhow::Result<()>;
 
 /// One invariant.
 pub(crate) trait Invariant {
@@ -155,6 +155,9 @@ impl Invariants {
 
     /// Runs every invariant's cross-replica comparison.
     pub(crate) fn compare(&mut self) -> Result<(), (&'static str, String)> {
-        self.0.iter_mut().try_for_each(|invariant| invariant.compare().map_err(|how| (invariant.name(), how)))
+        for invariant in &mut self.0 {
+            invariant.compare().map_err(|how| (invariant.name(), how.to_string()))?;
+        }
+        Ok(())
     }
 }

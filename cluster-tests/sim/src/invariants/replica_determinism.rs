@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
+
 use super::{Invariant, InvariantResult, LogId, Replica};
 
 /// The number of digests remembered per group, more than the lag between replicas that matters here.
@@ -29,6 +31,6 @@ impl Invariant for SameState {
         if known == digest {
             return Ok(());
         }
-        Err(format!("at {applied:?} its state is {digest:016x}, that of node {node} was {known:016x}"))
+        Err(anyhow!("at {applied:?} its state is {digest:016x}, that of node {node} was {known:016x}"))
     }
 }

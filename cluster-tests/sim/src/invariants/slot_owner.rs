@@ -1,8 +1,9 @@
-//! Every slot has at most one owning group (`docs/internals/invariants.md`, invariant 8). Otherwise the wrong
+//! Every slot has at most one owning group (`docs/design/invariants.md`, invariant 8). Otherwise the wrong
 //! group could serve a request routed by an outdated slot table.
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
 use quorate_state::map::SlotSet;
 
 use super::{Invariant, InvariantResult, Replica};
@@ -45,7 +46,7 @@ impl Invariant for SlotOwner {
         let mut all = SlotSet::none();
         for (group, (_, slots)) in &self.owned {
             if let Some(slot) = all.intersection(slots).iter().next() {
-                return Err(format!("group {group} owns slot {slot}, and another group does too"));
+                bail!("group {group} owns slot {slot}, and another group does too");
             }
             all = all.union(slots);
         }

@@ -5,6 +5,8 @@
 //! A replica that lost its snapshot stays closed until it receives one from a peer, so it is not observed
 //! here.
 
+use anyhow::anyhow;
+
 use super::{Invariant, InvariantResult, Replica};
 
 #[derive(Default)]
@@ -19,7 +21,7 @@ impl Invariant for SnapshotCoversPurge {
         let Some(purged) = replica.purged else { return Ok(()) };
         match replica.snapshot {
             Some(snapshot) if snapshot.index >= purged.index => Ok(()),
-            other => Err(format!("its log is purged up to {purged:?}, but its snapshot ends at {other:?}")),
+            other => Err(anyhow!("its log is purged up to {purged:?}, but its snapshot ends at {other:?}")),
         }
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{anyhow, bail};
+
 use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
@@ -11,7 +13,15 @@ pub(super) struct StateMachineSafety {
     /// The leadership that created the committed entry at each index.
     chosen: BTreeMap<(u32, u64), Leadership>,
     /// The applied index of each replica instance, from its opening to its closing.
-    applied: BTreeMap<(u32, u64, u64, u64), u64>,
+    applied: BTreeMap<ReplicaInstance, u64>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicaInstance {
+    group: u32,
+    node: u64,
+    process: u64,
+    closings: u64,
 }
 
 impl StateMachineSafety {
@@ -21,7 +31,7 @@ impl StateMachineSafety {
         if by == id.by {
             return Ok(());
         }
-        Err(format!("it has {what} {id:?}; elsewhere the entry of {by:?} was chosen there"))
+        Err(anyhow!("it has {what} {id:?}; elsewhere the entry of {by:?} was chosen there"))
     }
 }
 
@@ -34,10 +44,11 @@ impl Invariant for StateMachineSafety {
         self.choose(replica.group, replica.applied, "applied")?;
         self.choose(replica.group, replica.committed, "committed")?;
         let Some(now) = replica.applied.map(|id| id.index) else { return Ok(()) };
-        let instance = (replica.group, replica.node, replica.process, replica.closings);
+        let Replica { group, node, process, closings, .. } = *replica;
+        let instance = ReplicaInstance { group, node, process, closings };
         let before = self.applied.insert(instance, now);
         if before.is_some_and(|before| now < before) {
-            return Err(format!("it had applied {before:?} and has now applied {now}"));
+            bail!("it had applied {before:?} and has now applied {now}");
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ fn id(term: u64, node: u64, index: u64) -> LogId {
 
 fn slots(slots: &[u16]) -> SlotSet {
     let mut set = SlotSet::none();
-    for &slot in slots.iter() {
+    for &slot in slots {
         set.insert(slot);
     }
     set

@@ -1,8 +1,10 @@
 //! Group time and versions never decrease along the log, and are equal on all replicas at the same entry
-//! (`docs/internals/invariants.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
+//! (`docs/design/invariants.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
 //! (`src/vsr/clock.zig`).
 
 use std::collections::BTreeMap;
+
+use anyhow::{anyhow, bail};
 
 use super::{Invariant, InvariantResult, Replica};
 
@@ -23,9 +25,7 @@ impl Invariant for TimeAndVersions {
         let now = (replica.time_ms, replica.version);
         let same = *self.at.entry((group, applied.index)).or_insert(now);
         if same != now {
-            return Err(format!(
-                "after {applied:?} time and version are {now:?}; elsewhere they were {same:?}"
-            ));
+            bail!("after {applied:?} time and version are {now:?}; elsewhere they were {same:?}");
         }
         let before = self.at.range((group, 0)..(group, applied.index)).next_back();
         let after = self.at.range((group, applied.index + 1)..=(group, u64::MAX)).next();
@@ -33,7 +33,7 @@ impl Invariant for TimeAndVersions {
         let pairs = [before.map(|(_, low)| (*low, now)), after.map(|(_, high)| (now, *high))];
         match pairs.into_iter().flatten().find(|pair| !grows(*pair)) {
             Some((low, high)) => {
-                Err(format!("around {applied:?} time and version go from {low:?} to {high:?}"))
+                Err(anyhow!("around {applied:?} time and version go from {low:?} to {high:?}"))
             }
             None => Ok(()),
         }

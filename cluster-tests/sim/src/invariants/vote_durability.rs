@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::bail;
+
 use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
@@ -10,7 +12,14 @@ pub(super) struct VoteDurability {
     /// The newest vote each replica had on disk.
     stored: BTreeMap<(u32, u64), (Leadership, bool)>,
     /// The newest vote that was on disk when each process was first seen.
-    at_start: BTreeMap<(u32, u64, u64), Option<(Leadership, bool)>>,
+    at_start: BTreeMap<ReplicaProcess, Option<(Leadership, bool)>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicaProcess {
+    group: u32,
+    node: u64,
+    process: u64,
 }
 
 impl Invariant for VoteDurability {
@@ -26,17 +35,15 @@ impl Invariant for VoteDurability {
         let node = replica.node;
         let stored = self.stored.get(&(group, node)).copied();
         if replica.stored_vote < stored {
-            return Err(format!("it had the vote {stored:?} on disk and has {:?} now", replica.stored_vote));
+            bail!("it had the vote {stored:?} on disk and has {:?} now", replica.stored_vote);
         }
         self.stored.extend(replica.stored_vote.map(|vote| ((group, node), vote)));
-        let at_start = *self.at_start.entry((group, node, replica.process)).or_insert(stored);
+        let process = ReplicaProcess { group, node, process: replica.process };
+        let at_start = *self.at_start.entry(process).or_insert(stored);
         // A replica's reported vote may lag behind its disk, but not behind the vote that its process started
         // with. It reports no vote before the first iteration of its Raft core.
         if replica.vote.0.term > 0 && Some(replica.vote) < at_start {
-            return Err(format!(
-                "its process started with the vote {at_start:?} but now uses {:?}",
-                replica.vote
-            ));
+            bail!("its process started with the vote {at_start:?} but now uses {:?}", replica.vote);
         }
         Ok(())
     }

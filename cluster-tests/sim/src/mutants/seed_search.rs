@@ -42,7 +42,11 @@ pub fn search_seeds(
             }
         }
     };
-    std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(search))));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(search);
+        }
+    });
     let caught = caught.into_inner();
     let seeds = caught.as_ref().map_or(seeds_max, |(tried, _)| tried + 1);
     SeedSearch { first, seeds, caught: caught.map(|(tried, kind)| (first + tried, kind)) }

@@ -60,7 +60,11 @@ impl SimNetwork {
         self.lock().advance(now_ns);
     }
 
-    /// Connects machine `from` to an address. Fails if it is not a simulated machine's address.
+    /// Connects machine `from` to an address.
+    ///
+    /// # Errors
+    /// `AddrNotAvailable` if the address is not that of a simulated machine, or the error of the attempt,
+    /// such as `ConnectionRefused`.
     pub fn connect(&self, from: u64, to: &str) -> impl Future<Output = io::Result<Socket>> + Send + use<> {
         let attempt = machine(to).map(|to| Connecting::begin(self, from, to));
         async move {
@@ -71,7 +75,10 @@ impl SimNetwork {
         }
     }
 
-    /// Starts listening on machine `number`. Fails if its port is in use.
+    /// Starts listening on machine `number`.
+    ///
+    /// # Errors
+    /// `AddrInUse` if the machine is already listening.
     pub fn listen(&self, number: u64) -> io::Result<()> {
         let mut state = self.lock();
         if state.listening.contains_key(&number) {
@@ -138,7 +145,9 @@ impl SimNetwork {
         }
         let connection = numbers[random.random_range(0..numbers.len())];
         if let Some(pipes) = state.connections.get_mut(&connection) {
-            pipes.iter_mut().for_each(pipe::Pipe::abort);
+            for pipe in pipes {
+                pipe.abort();
+            }
         }
         true
     }

@@ -98,7 +98,7 @@ impl Pipe {
     /// Makes the segments in flight arrive by `at_ns`, in their order.
     pub(super) fn drain_by(&mut self, at_ns: u64) {
         self.line_free_ns = self.line_free_ns.min(at_ns);
-        for (arrives_ns, _) in self.in_flight.iter_mut() {
+        for (arrives_ns, _) in &mut self.in_flight {
             *arrives_ns = at_ns.min(*arrives_ns);
         }
     }

@@ -103,7 +103,9 @@ impl State {
             self.trace.add(number);
             if let Some(attempt) = self.attempts.get_mut(&number) {
                 attempt.result = Some(result);
-                attempt.waker.take().into_iter().for_each(Waker::wake);
+                if let Some(waker) = attempt.waker.take() {
+                    waker.wake();
+                }
             }
         }
     }
@@ -113,7 +115,9 @@ impl State {
         self.connections.insert(connection, [Pipe::new(from, to), Pipe::new(to, from)]);
         if let Some(listening) = self.listening.get_mut(&to) {
             listening.accepted.push_back(connection);
-            listening.waker.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = listening.waker.take() {
+                waker.wake();
+            }
         }
         connection
     }
@@ -155,7 +159,9 @@ impl State {
                 let opened = (pipes[0].from, pipes[0].to);
                 opened == (from, to) || (link.refuses && opened == (to, from))
             };
-            self.connections.values_mut().filter(between).flatten().for_each(Pipe::abort);
+            for pipe in self.connections.values_mut().filter(between).flatten() {
+                pipe.abort();
+            }
         }
         if again {
             self.resume(|pipe| (pipe.from, pipe.to) == (from, to));

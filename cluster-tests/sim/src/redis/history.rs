@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::fmt;
 
+use anyhow::{anyhow, bail};
 use quorate_test_resp::Value;
 
 use super::command::{Command, STRINGS};
@@ -63,9 +64,9 @@ impl History {
             }
         }
         let mut sequences = self.sequences();
-        search(&sequences, self.rules).map_err(|detail| violation("redis-history", detail))?;
+        search(&sequences, self.rules).map_err(|error| violation("redis-history", error.to_string()))?;
         sequences.extend(self.backups.iter().map(|backup| vec![backup.clone()]));
-        search(&sequences, self.rules).map_err(|detail| violation("backup", detail))
+        search(&sequences, self.rules).map_err(|error| violation("backup", error.to_string()))
     }
 
     /// Returns whether every error in a reply has a cause. A fault may fail a transaction only as a whole.
@@ -197,7 +198,7 @@ impl Visited {
 
 /// Searches for an order of all calls with a reply and of any of the others. If there is none, describes the
 /// furthest point.
-fn search(sequences: &[Vec<Call>], rules: Rules) -> Result<(), String> {
+fn search(sequences: &[Vec<Call>], rules: Rules) -> anyhow::Result<()> {
     let start = State { done: vec![0; sequences.len()], store: Store::default() };
     let mut furthest = start.clone();
     let mut furthest_return = 0;
@@ -208,7 +209,7 @@ fn search(sequences: &[Vec<Call>], rules: Rules) -> Result<(), String> {
             continue;
         }
         if visited.count > STATES_MAX {
-            return Err(format!("undecided after {STATES_MAX} states"));
+            bail!("undecided after {STATES_MAX} states");
         }
         let mut candidates = state.candidates(sequences);
         let first_return = candidates.iter().map(|next| next.call.returned).min().unwrap_or(u64::MAX);
@@ -227,7 +228,7 @@ fn search(sequences: &[Vec<Call>], rules: Rules) -> Result<(), String> {
     candidates.retain(|next| next.call.called < furthest_return);
     candidates.sort_by_key(|next| next.call.returned);
     let calls: Vec<String> = candidates.iter().map(|next| next.call.to_string()).collect();
-    Err(format!("no order explains {}", calls.join(", beside ")))
+    Err(anyhow!("no order explains {}", calls.join(", beside ")))
 }
 
 #[cfg(test)]
@@ -283,7 +284,9 @@ mod tests {
         calls.push(call(Command::Get(0), 3, 4, bulk("never written")));
         let rules = Rules { has_faults: true, ..Rules::default() };
         let history = History { rules, connections: vec![calls], backups: Vec::new() };
-        assert!(search(&history.sequences(), rules).unwrap_err().starts_with("no order explains"));
+        assert!(
+            search(&history.sequences(), rules).unwrap_err().to_string().starts_with("no order explains")
+        );
     }
 
     #[test]

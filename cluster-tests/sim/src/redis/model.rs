@@ -131,11 +131,15 @@ impl Store {
             Command::Set { key, value, ttl_ms } => {
                 entries[*key] = Entry { has_ttl: ttl_ms.is_some(), ..Entry::of(value) };
             }
-            Command::MSet(keys, value) => keys.iter().for_each(|key| entries[*key] = Entry::of(value)),
+            Command::MSet(keys, value) => {
+                for key in keys {
+                    entries[*key] = Entry::of(value);
+                }
+            }
             Command::MSetNx(keys, value) => {
                 let are_missing = keys.iter().all(|key| entries[*key].string.is_none());
                 if are_missing {
-                    for key in keys.iter() {
+                    for key in keys {
                         entries[*key] = Entry::of(value);
                     }
                 }

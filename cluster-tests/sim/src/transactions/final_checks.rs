@@ -82,7 +82,7 @@ fn call_each(
     let nodes = run.cluster.numbers(|machine| machine.node().is_some());
     for (list, node) in lists.into_iter().zip(nodes.into_iter().cycle()) {
         let until_ns = run.cluster.now_ns + UNLOCK_TIMEOUT_NS;
-        while let Err(error) = attempt(run, node, |element| call(&list, element))? {
+        while let Some(error) = attempt(run, node, |element| call(&list, element))? {
             if run.cluster.now_ns >= until_ns {
                 let detail = format!("{list} {problem}: {error}; {}", run.cluster.describe());
                 return Err(Violation::new("liveness", detail));
@@ -93,12 +93,8 @@ fn call_each(
     Ok(())
 }
 
-/// Makes one call with an unused element. The inner error says why that did not succeed.
-fn attempt(
-    run: &mut Run,
-    node: u64,
-    call: impl FnOnce(u64) -> TxnCall,
-) -> Result<Result<(), String>, Violation> {
+/// Makes one call with an unused element. Returns the error of the first failed response, if any.
+fn attempt(run: &mut Run, node: u64, call: impl FnOnce(u64) -> TxnCall) -> Result<Option<String>, Violation> {
     let call_ns = run.cluster.stamp();
     let call = call(FIRST_ELEMENT + call_ns);
     let (sender, mut receiver) = oneshot::channel();
@@ -116,7 +112,7 @@ fn attempt(
         !responses.is_empty()
     })?;
     let failed = responses.iter().find(|response| response.outcome != Outcome::Ok);
-    let result = failed.map_or(Ok(()), |response| Err(response.error.clone()));
+    let error = failed.map(|response| response.error.clone());
     run.cluster.record_call(CLIENT, node, call_ns, ATTEMPT_TIMEOUT.as_nanos() as u64, responses);
-    Ok(result)
+    Ok(error)
 }
