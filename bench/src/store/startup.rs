@@ -62,7 +62,7 @@ pub(crate) enum Tail {
 }
 
 impl Tail {
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
         if text == "due" { Ok(Self::Due) } else { bytes(text).map(Self::Bytes) }
     }
 

@@ -154,8 +154,11 @@ mod tests {
         let disk = TimedDisk::lock(dir.path()).unwrap();
         let files = [disk.create("a").unwrap(), disk.create("b").unwrap()];
         files[0].sync_data().unwrap();
-        let write =
-            move || [0, 0, 1, 1, 0].into_iter().for_each(|file: usize| files[file].sync_data().unwrap());
+        let write = move || {
+            for file in [0_usize, 0, 1, 1, 0] {
+                files[file].sync_data().unwrap();
+            }
+        };
         std::thread::Builder::new().name(WRITER.into()).spawn(write).unwrap().join().unwrap();
         let syncs = disk.take_syncs().unwrap();
         assert_eq!((syncs.times.len(), syncs.rotations), (5, 2));

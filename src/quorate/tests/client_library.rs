@@ -12,7 +12,7 @@ use quorate_client::{
     RemovalCause, WatchOptions,
 };
 
-use crate::support::{Cluster, Server, default_request_timeout, eventually};
+use crate::support::{Cluster, default_request_timeout, eventually};
 
 fn client(cluster: &Cluster) -> Client {
     Client::connect([cluster.servers[0].http.to_string()]).unwrap()
@@ -183,7 +183,9 @@ async fn near_cache_respects_max_age_without_a_leader() {
     let is_cached = async || (cache.get("k").await.unwrap().age > Duration::from_millis(100)).then_some(());
     eventually("the value is served from the near cache", is_cached).await;
     // The remaining node still has the entry, but cannot know whether it is current.
-    cluster.servers.drain(1..).for_each(Server::kill);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
     let is_refused = async || cache.get("k").await.is_err().then_some(());
     eventually("a possibly stale value is not served", is_refused).await;
 }

@@ -55,7 +55,11 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
                 expressions(field, found);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| expressions(item, found)),
+        Value::Array(items) => {
+            for item in items {
+                expressions(item, found);
+            }
+        }
         _ => {}
     }
 }

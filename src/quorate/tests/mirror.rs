@@ -117,7 +117,9 @@ async fn bidirectional_mirrors_converge_despite_interruptions() {
             }
         }
     }
-    mirrors.iter().for_each(JoinHandle::abort);
+    for mirror in &mirrors {
+        mirror.abort();
+    }
     let _mirrors = [pair.mirror(0).await, pair.mirror(1).await];
     for key in (0..KEYS).map(|key| format!("k{key}")) {
         let agree = async || {

@@ -40,7 +40,11 @@ impl RedisServer {
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
         let (sender, log) = mpsc::channel();
-        std::thread::spawn(move || lines.for_each(|line| drop(sender.send(line))));
+        std::thread::spawn(move || {
+            for line in lines {
+                let _ = sender.send(line);
+            }
+        });
         let mut server = Self { child, log, resp: ([0, 0, 0, 0], 0).into(), http: None };
         let address = |line: &str, field: &str| {
             serde_json::from_str::<Value>(line).unwrap()["fields"][field].as_str()?.parse().ok()

@@ -3,14 +3,13 @@
 //! A case is one or more commands, separated by `; `. Only the last is measured. For a size of N, these
 //! placeholders are replaced:
 //!
-//! | Placeholder | Replacement |
-//! |---|---|
-//! | `{n}`, `{half}` | N and N / 2 |
-//! | `{i}` | A number below N that differs in each run |
-//! | `{member}` | The member with that number |
-//! | `{members}`, `{pairs}`, `{scored}`, `{places}` | N members: alone, with values, with scores or with positions |
-//! | `{bytes}` | A string of 16 N bytes |
-//! | `{reply}` | The reply of the previous command |
+//! - `{n}`, `{half}`: N and N / 2.
+//! - `{i}`: a number below N that differs in each run.
+//! - `{member}`: the member with that number.
+//! - `{members}`, `{pairs}`, `{scored}`, `{places}`: N members: alone, with values, with scores or with
+//!   positions.
+//! - `{bytes}`: a string of 16 N bytes.
+//! - `{reply}`: the reply of the previous command.
 
 use bytes::Bytes;
 use quorate_commands::protocol::Value;

@@ -72,7 +72,8 @@ async fn one_change_applies_to_every_node() {
     assert_eq!(first.call("ACL SETUSER app on >old ~* &news +@all").await, "+OK");
     learned(&cluster, 2, 0).await;
     assert_eq!(earlier.call("PING").await, "+PONG");
-    let (mut app, mut subscriber) = (sign_in(addr(2), "app old").await, sign_in(addr(2), "app old").await);
+    let mut app = sign_in(addr(2), "app old").await;
+    let mut subscriber = sign_in(addr(2), "app old").await;
     subscriber.call("SUBSCRIBE news").await;
 
     assert_eq!(first.call("ACL SETUSER app resetpass >new resetchannels -set").await, "+OK");

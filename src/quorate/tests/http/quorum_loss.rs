@@ -3,7 +3,7 @@
 use quorate_base::key::Key;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, HttpResponse, Server, data_groups, default_request_timeout, eventually};
+use crate::support::{Cluster, HttpResponse, data_groups, default_request_timeout, eventually};
 
 /// Starts three nodes, writes a key, and kills all but the first node, which is a follower in every data
 /// group.
@@ -21,7 +21,9 @@ async fn without_quorum() -> (Cluster, &'static str) {
         let leader = format!("/v1/cluster/groups/{group}/leader");
         cluster.client(0).send("PUT", &leader, &[], r#"{"node":3}"#).await.json(200);
     }
-    cluster.servers.drain(1..).for_each(Server::kill);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
     (cluster, path)
 }
 

@@ -47,14 +47,18 @@ async fn info_without_quorum_omits_key_counts() {
     let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("SET a 1").await, "+OK");
-    cluster.servers.drain(1..).for_each(crate::support::Server::kill);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
     eventually("the node detects that there is no leader", || async {
         let info = Redis::connect(cluster.servers[0].resp).await.call("INFO").await;
         (info.contains("role:master") && info.contains("# Unavailable: ") && !info.contains("db0:"))
             .then_some(())
     })
     .await;
-    cluster.servers.drain(..).for_each(crate::support::Server::kill);
+    for server in cluster.servers.drain(..) {
+        server.kill();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use crate::support::{Cluster, Redis, Server, default_request_timeout, eventually, request};
+use crate::support::{Cluster, Redis, default_request_timeout, eventually, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
@@ -15,7 +15,9 @@ async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
     .await;
     let addr = cluster.servers[0].resp;
     cluster.client(0).send("PUT", "/v1/cluster/groups/1/leader", &[], r#"{"node":3}"#).await.json(200);
-    cluster.servers.drain(1..).for_each(Server::kill);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
 
     let pipelines: [&[&str]; 5] = [
         &["GET a"],

@@ -67,7 +67,9 @@ async fn cross_slot_commands_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slot_without_a_leader_is_clusterdown() {
     let mut cluster = Cluster::of_with(3, default_request_timeout).await;
-    cluster.servers.drain(1..).for_each(crate::support::Server::kill);
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
     let addr = cluster.servers[0].resp_cluster;
     eventually("the node detects that there is no leader", || async {
         let reply = Redis::connect(addr).await.call("SET user Ann").await;
@@ -83,7 +85,9 @@ async fn slot_without_a_leader_is_clusterdown() {
         Some(last.parse::<u32>().ok()? + 1 - first.parse::<u32>().ok()?)
     });
     assert_eq!(ranges.sum::<u32>(), 16384, "{slots}");
-    cluster.servers.drain(..).for_each(crate::support::Server::kill);
+    for server in cluster.servers.drain(..) {
+        server.kill();
+    }
 }
 
 /// Other nodes take over the killed node's groups, so it is reported as a failed replica.

@@ -205,7 +205,8 @@ impl Cluster {
         let seeds: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
         let mut cluster = Self { servers: Vec::new() };
         for (id, peer) in (1..).zip(peers) {
-            let (seeds, bootstrap_expect) = (seeds.clone(), seeds.len());
+            let bootstrap_expect = seeds.len();
+            let seeds = seeds.clone();
             let mut config =
                 Config { peer, seeds, bootstrap_expect, groups: data_groups(), ..fresh_config(id) };
             configure(&mut config);

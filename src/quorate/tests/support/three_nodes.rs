@@ -113,7 +113,9 @@ impl ThreeNodes {
             expected.push(redis.call(read).await);
         }
         self.await_local_replies(reads, &expected).await;
-        self.nodes.iter_mut().for_each(Process::restart);
+        for node in &mut self.nodes {
+            node.restart();
+        }
         self.ready().await;
         self.await_local_replies(reads, &expected).await;
     }
