@@ -24,7 +24,7 @@ use quorate_cluster::Starting;
 use quorate_common::client_memory::ClientAccount;
 use quorate_common::limits::HTTP_CONNECTIONS_MAX;
 use quorate_common::task_supervision::poll_only_when_woken;
-use quorate_net::admission::{Admission, Ticket};
+use quorate_net::admission::{ConnectionAdmission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_net::listener::{accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
@@ -57,7 +57,7 @@ pub struct ServedRoutes {
     during_startup: InstrumentedRouter,
     started: OnceLock<InstrumentedRouter>,
     metrics: Arc<HttpMetrics>,
-    admission: Arc<Admission>,
+    admission: Arc<ConnectionAdmission>,
     bodies: BodyQueue,
 }
 
@@ -68,7 +68,7 @@ impl ServedRoutes {
         let router = startup_router(starting.clone());
         let during_startup =
             InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
-        let admission = Admission::new(connections_max, CLIENT_GRACE_PERIOD);
+        let admission = ConnectionAdmission::new(connections_max, CLIENT_GRACE_PERIOD);
         Self {
             starting,
             during_startup,
@@ -102,6 +102,9 @@ impl ServedRoutes {
 ///
 /// `node` may still be starting. Until it has started, only the health checks, the API description and the
 /// console are served, and all other requests [wait](Starting::hold_request) or are refused.
+///
+/// # Errors
+/// None at present. A failure to accept or serve a connection does not stop the listener.
 pub async fn serve(
     listener: impl Into<ClientListener>,
     node: impl Into<Starting>,
@@ -112,6 +115,9 @@ pub async fn serve(
 }
 
 /// Like [`serve`], but in-flight requests get `grace_period` to finish after `stop`.
+///
+/// # Errors
+/// None at present, as for [`serve`].
 pub async fn serve_with_grace_period(
     listener: impl Into<ClientListener>,
     routes: Arc<ServedRoutes>,

@@ -16,7 +16,7 @@ use crate::limits::USER_CONNECTIONS_PER_FREE;
 /// The connections of one listener. If it is full, a new connection displaces the oldest one that has not
 /// authenticated.
 #[derive(Debug)]
-pub struct Admission {
+pub struct ConnectionAdmission {
     connections_max: AtomicUsize,
     /// The time for which a new connection is not displaced.
     grace_period: Duration,
@@ -36,7 +36,7 @@ struct State {
 /// A connection's claim on the limit, until it is dropped.
 #[derive(Debug)]
 pub struct Ticket {
-    admission: Arc<Admission>,
+    admission: Arc<ConnectionAdmission>,
     number: u64,
     /// The user with which the connection first authenticated.
     user: OnceLock<String>,
@@ -53,7 +53,7 @@ pub struct TooManyConnections(usize);
 #[derive(Debug)]
 pub struct Displaced(oneshot::Receiver<()>);
 
-impl Admission {
+impl ConnectionAdmission {
     /// Creates the limit. A connection can be displaced once it is older than `grace_period`.
     pub fn new(connections_max: usize, grace_period: Duration) -> Arc<Self> {
         Arc::new(Self { connections_max: connections_max.into(), grace_period, state: Mutex::default() })
@@ -141,7 +141,7 @@ mod tests {
     async fn only_old_unauthenticated_connections_are_displaced() {
         let second = Duration::from_secs(1);
         let is_closed = |signal: Displaced| signal.wait(pending()).now_or_never();
-        let admission = Admission::new(2, second);
+        let admission = ConnectionAdmission::new(2, second);
         let (known, known_signal) = admission.admit().unwrap();
         let (idle, idle_signal) = admission.admit().unwrap();
         known.authenticate("").unwrap();

@@ -30,6 +30,10 @@ pub trait Listener: AsFd {
     fn poll_connection(&self, cx: &mut Context<'_>) -> Poll<io::Result<Self::Connection>>;
 
     /// Registers a non-blocking socket, which was accepted without the runtime, with the runtime.
+    ///
+    /// # Errors
+    ///
+    /// If the socket cannot be added to the runtime's I/O driver.
     fn register(socket: OwnedFd) -> io::Result<Self::Connection>;
 }
 

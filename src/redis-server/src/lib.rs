@@ -52,14 +52,14 @@ use std::time::Duration;
 
 use blocking::BlockedQueues;
 use client_registry::Clients;
-use futures_util::future::BoxFuture;
 use metrics::RespMetrics;
 use metrics::latency_spikes::LatencySpikes;
 use pubsub::Broker;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
-use quorate_net::admission::Admission;
+use quorate_net::admission::ConnectionAdmission;
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
+use quorate_node::storage::DumpFuture;
 use quorate_util::random;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
@@ -76,7 +76,7 @@ pub struct Resp {
 }
 
 /// Writes a node's data to the file of `--dbfilename`. The error says why it has not.
-pub type DumpWriter = fn(ClusterNode, PathBuf) -> BoxFuture<'static, Result<(), String>>;
+pub type DumpWriter = fn(ClusterNode, PathBuf) -> DumpFuture;
 
 /// The state that all connections share.
 #[derive(Debug)]
@@ -89,12 +89,12 @@ struct RespShared {
     latency_spikes: LatencySpikes,
     standalone: Clients,
     cluster: Clients,
-    standalone_admission: Arc<Admission>,
-    cluster_admission: Arc<Admission>,
+    standalone_admission: Arc<ConnectionAdmission>,
+    cluster_admission: Arc<ConnectionAdmission>,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
     /// The heavy reads of collections, by user.
-    heavy_reads: shares::Shares<String>,
+    heavy_reads: shares::PermitShares<String>,
     blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
@@ -118,15 +118,15 @@ impl Resp {
             latency_spikes: LatencySpikes::new(config.slow_log),
             tracker: Arc::new(Tracker::new(&memory, Duration::from_millis(config.tracking_timeout))),
             scripts: Arc::new(ScriptScheduler::new(&config.memory_plan())),
-            standalone_admission: Admission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
-            cluster_admission: Admission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
+            standalone_admission: ConnectionAdmission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
+            cluster_admission: ConnectionAdmission::new(config.resp_connections, CLIENT_GRACE_PERIOD),
             starting,
             config,
             metrics: RespMetrics::default(),
             standalone: Clients::new(memory.clone()),
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
-            heavy_reads: shares::Shares::new(limits::HEAVY_READS_PER_USER_MAX),
+            heavy_reads: shares::PermitShares::new(limits::HEAVY_READS_PER_USER_MAX),
             blocked: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),

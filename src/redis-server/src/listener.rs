@@ -1,6 +1,6 @@
 //! The RESP listeners: accept connections up to a limit, and shut down gracefully.
 //!
-//! The listeners of one kind together have at most `resp-connections` open connections. Further clients get
+//! All listeners of one kind share a limit of `resp-connections` open connections. Further clients get
 //! Redis's "max number of clients" error, unless they can displace a connection that has not authenticated.
 //! After `stop`, no connection outlives the shutdown timeout.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_auth::Denied;
-use quorate_net::admission::{Admission, Ticket};
+use quorate_net::admission::{ConnectionAdmission, Ticket};
 use quorate_net::limits::CLIENT_GRACE_PERIOD;
 use quorate_net::listener::{Listener, accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, Identity, Port, RESP_PLAINTEXT_ERROR, Stream};
@@ -79,7 +79,7 @@ impl Resp {
         let shared = self.shared.clone();
         Box::pin(async move {
             let Some((ticket, _displaced)) =
-                Admission::new(shared.config.resp_connections, CLIENT_GRACE_PERIOD).admit()
+                ConnectionAdmission::new(shared.config.resp_connections, CLIENT_GRACE_PERIOD).admit()
             else {
                 return;
             };

@@ -1,7 +1,7 @@
 //! `quorate tls init`, `issue` and `renew`: create a CA, and issue and renew certificates with it.
 
 use quorate_cli_base::error::{Failure, quote};
-use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
+use quorate_net::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use quorate_net::tls::certificate::{Certificate, date};
 use quorate_util::random;
 use serde_json::{Value, json};
@@ -49,10 +49,10 @@ pub(super) fn init(args: &InitArgs) -> Result<Report, Failure> {
     let validity = for_days(args.days);
     let mut issued = Vec::new();
     for name in &nodes {
-        let made = ca.issue(name, &hosts(name, &args.hosts), Purpose::Node, validity);
+        let made = ca.issue(name, &hosts(name, &args.hosts), CertificatePurpose::Node, validity);
         issued.push((name.as_str(), made.map_err(failed)?));
     }
-    issued.push((CLIENT, ca.issue(CLIENT, &[], Purpose::Client, validity).map_err(failed)?));
+    issued.push((CLIENT, ca.issue(CLIENT, &[], CertificatePurpose::Client, validity).map_err(failed)?));
     dir.write_ca(&ca)?;
     issued.iter().try_for_each(|(name, made)| dir.write(name, made))?;
     Ok(Report::new(next_steps(&dir, &nodes, args), &dir, &names, validity))
@@ -88,8 +88,8 @@ pub(super) fn issue(args: &IssueArgs) -> Result<Report, Failure> {
     dir.ensure_absent(&args.name)?;
     let ca = dir.read_ca()?;
     let (purpose, hosts) = match args.client {
-        true => (Purpose::Client, Vec::new()),
-        false => (Purpose::Node, hosts(&args.name, &args.hosts)),
+        true => (CertificatePurpose::Client, Vec::new()),
+        false => (CertificatePurpose::Node, hosts(&args.name, &args.hosts)),
     };
     let validity = for_days(args.days);
     let issued = ca.issue(&args.name, &hosts, purpose, validity).map_err(failed)?;
@@ -114,7 +114,7 @@ pub(super) fn renew(args: &RenewArgs) -> Result<Report, Failure> {
                  first"
             )));
         }
-        let purpose = if old.serves { Purpose::Node } else { Purpose::Client };
+        let purpose = if old.serves { CertificatePurpose::Node } else { CertificatePurpose::Client };
         let subject = old.subject.strip_prefix("CN=").unwrap_or(name);
         let renewed = ca.renew(&read(&dir.key(name))?, subject, &old.names, purpose, validity);
         dir.replace(name, &renewed.map_err(failed)?)?;

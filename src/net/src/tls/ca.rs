@@ -19,7 +19,7 @@ pub struct Validity {
 
 /// The permitted use of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// For nodes: to serve clients and peers, and to connect to peers.
     Node,
     /// For clients only.
@@ -47,6 +47,10 @@ pub struct CertificateAuthority {
 
 impl CertificateAuthority {
     /// Creates a CA with a self-signed certificate.
+    ///
+    /// # Errors
+    ///
+    /// If generating the key or signing the certificate fails.
     pub fn new(name: &str, validity: Validity) -> Result<Self, CaError> {
         let mut params = named(name, validity);
         // The CA signs node and client certificates, never other CAs.
@@ -58,6 +62,10 @@ impl CertificateAuthority {
     }
 
     /// Opens an existing CA from its certificate and key in PEM form.
+    ///
+    /// # Errors
+    ///
+    /// If the certificate or the key cannot be parsed.
     pub fn open(certificate: &str, key: &str) -> Result<Self, CaError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })
@@ -82,7 +90,7 @@ impl CertificateAuthority {
         &self,
         name: &str,
         hosts: &[String],
-        purpose: Purpose,
+        purpose: CertificatePurpose,
         validity: Validity,
     ) -> Result<Issued, CaError> {
         let key = KeyPair::generate()?.serialize_pem();
@@ -98,7 +106,7 @@ impl CertificateAuthority {
         key: &str,
         name: &str,
         hosts: &[String],
-        purpose: Purpose,
+        purpose: CertificatePurpose,
         validity: Validity,
     ) -> Result<String, CaError> {
         let key = KeyPair::from_pem(key)?;
@@ -107,8 +115,10 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match purpose {
-            Purpose::Node => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            CertificatePurpose::Node => {
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            }
+            CertificatePurpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
@@ -145,7 +155,7 @@ mod tests {
     fn reopened_ca_can_sign() {
         let first = CertificateAuthority::new("CA", VALID).unwrap();
         let again = CertificateAuthority::open(first.certificate(), &first.key()).unwrap();
-        let issued = again.issue("n", &["localhost".to_owned()], Purpose::Node, VALID).unwrap();
+        let issued = again.issue("n", &["localhost".to_owned()], CertificatePurpose::Node, VALID).unwrap();
         let certificate = &Certificate::all(issued.certificate.as_bytes()).unwrap()[0];
         assert_eq!(certificate.issuer, "CN=CA");
         assert!(CertificateAuthority::open("nonsense", &first.key()).is_err());
@@ -154,8 +164,8 @@ mod tests {
     #[test]
     fn serial_numbers_are_unique() {
         let authority = CertificateAuthority::new("CA", VALID).unwrap();
-        let issued = authority.issue("n", &[], Purpose::Node, VALID).unwrap();
-        let renewed = || authority.renew(&issued.key, "n", &[], Purpose::Node, VALID).unwrap();
+        let issued = authority.issue("n", &[], CertificatePurpose::Node, VALID).unwrap();
+        let renewed = || authority.renew(&issued.key, "n", &[], CertificatePurpose::Node, VALID).unwrap();
         let all = [authority.certificate().to_owned(), issued.certificate.clone(), renewed(), renewed()];
         let serials: BTreeSet<String> = all.iter().map(|pem| serial(pem)).collect();
         assert_eq!(serials.len(), all.len(), "{serials:?}");
@@ -170,7 +180,7 @@ mod tests {
     #[test]
     fn client_certificate_cannot_authenticate_a_server() {
         let authority = CertificateAuthority::new("CA", VALID).unwrap();
-        for (purpose, serves) in [(Purpose::Node, true), (Purpose::Client, false)] {
+        for (purpose, serves) in [(CertificatePurpose::Node, true), (CertificatePurpose::Client, false)] {
             let issued = authority.issue("n", &[], purpose, VALID).unwrap();
             let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
             assert_eq!(may_serve(&der), serves);

@@ -39,6 +39,11 @@ pub enum NotACertificate {
 
 impl Certificate {
     /// Returns every certificate in a PEM text. There is at least one.
+    ///
+    /// # Errors
+    ///
+    /// [`NotACertificate::Pem`] if the text is malformed or has no certificate, and otherwise as for
+    /// [`Self::of`].
     pub fn all(pem: &[u8]) -> Result<Vec<Self>, NotACertificate> {
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         let found = found.map_err(|_| NotACertificate::Pem)?;
@@ -49,6 +54,10 @@ impl Certificate {
     }
 
     /// Reads the certificate in these bytes (DER form).
+    ///
+    /// # Errors
+    ///
+    /// [`NotACertificate::Der`] if the certificate or its subject alternative names cannot be parsed.
     pub fn of(der: &[u8]) -> Result<Self, NotACertificate> {
         let wrong = |error: &dyn std::fmt::Display| NotACertificate::Der(error.to_string());
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| wrong(&error))?;
@@ -103,7 +112,7 @@ fn address(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
+    use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 
     const VALID: Validity = Validity { not_before_s: 1_000_000_000, not_after_s: 2_000_000_000 };
 
@@ -111,7 +120,7 @@ mod tests {
     fn parses_subject_issuer_names_and_validity() {
         let authority = CertificateAuthority::new("Test CA", VALID).unwrap();
         let hosts = ["node-1".to_owned(), "10.0.0.1".to_owned(), "::1".to_owned()];
-        let issued = authority.issue("node one", &hosts, Purpose::Node, VALID).unwrap();
+        let issued = authority.issue("node one", &hosts, CertificatePurpose::Node, VALID).unwrap();
         let all = Certificate::all(issued.certificate.as_bytes()).unwrap();
         let expected = Certificate {
             subject: "CN=node one".into(),

@@ -19,6 +19,12 @@ pub struct Security {
 
 impl Security {
     /// Reads the files that `config` names, if there are any.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError::Read`] if a file cannot be read, [`TlsError::Content`] if its content is invalid, and
+    /// [`TlsError::Unusable`] if rustls rejects the certificate or key. [`TlsError::NoCa`] if peer TLS has no
+    /// CA file.
     pub fn load(config: &Config) -> Result<Self, TlsError> {
         let metrics = Arc::<TlsMetrics>::default();
         let load = |audience, files| Identity::load(audience, files, metrics.clone()).map(Arc::new);

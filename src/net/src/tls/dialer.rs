@@ -26,12 +26,17 @@ impl Dialer {
 
     /// Returns a dialer that trusts the CAs in the file `ca`. `own` names the certificate and key files to
     /// present to servers that request a client certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError::Read`] if a file cannot be read, [`TlsError::Content`] if its content is invalid, and
+    /// [`TlsError::Unusable`] if rustls rejects the certificate or key.
     pub fn from_files(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, TlsError> {
         let roots = roots(&bytes(ca)?, ca)?;
         let own = own.map(|(cert, key)| {
             let files = TlsFiles { cert: cert.to_owned(), key: key.to_owned(), ca: None };
             let contents = Contents::read(&files)?;
-            Ok((contents.chain(&files)?, contents.key(&files)?))
+            Ok(rustls_config::CertAndKey { chain: contents.chain(&files)?, key: contents.key(&files)? })
         });
         let path = ca.to_owned();
         let config = rustls_config::for_dialling(own.transpose()?, roots);
@@ -45,6 +50,11 @@ impl Dialer {
 
     /// Does the handshake with the other end of `tcp`, which must prove that it is `host`: a host name, or an
     /// IP address with or without brackets.
+    ///
+    /// # Errors
+    ///
+    /// [`io::ErrorKind::InvalidInput`] if `host` is neither a host name nor an address. Otherwise the error
+    /// of the handshake, for example if the server's certificate is not trusted or not valid for `host`.
     pub async fn dial(&self, tcp: TcpStream, host: &str) -> io::Result<Box<TlsStream>> {
         let name = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(name.to_owned())

@@ -90,14 +90,16 @@ mod tests {
     use super::super::identity::Audience;
     use super::*;
     use crate::limits::TLS_HANDSHAKE_TIMEOUT;
-    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
+    use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
     use crate::tls::{ClientAcceptor, RESP_PLAINTEXT_ERROR};
 
     fn identity() -> Arc<Identity> {
         let dir = tempfile::tempdir().unwrap();
         let valid = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
-        let issued =
-            CertificateAuthority::new("CA", valid).unwrap().issue("n", &[], Purpose::Node, valid).unwrap();
+        let issued = CertificateAuthority::new("CA", valid)
+            .unwrap()
+            .issue("n", &[], CertificatePurpose::Node, valid)
+            .unwrap();
         let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
         std::fs::write(&cert, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();

@@ -133,7 +133,12 @@ impl Identity {
 impl CurrentIdentity {
     fn of(audience: Audience, files: &TlsFiles, contents: Contents) -> Result<Self, TlsError> {
         let unusable = |source| TlsError::Unusable { path: files.cert.clone(), source };
-        let own = || Ok::<_, TlsError>((contents.chain(files)?, contents.key(files)?));
+        let own = || {
+            Ok::<_, TlsError>(rustls_config::CertAndKey {
+                chain: contents.chain(files)?,
+                key: contents.key(files)?,
+            })
+        };
         let first = &contents.chain(files)?[0];
         let invalid = |reason| TlsError::Content { path: files.cert.clone(), reason };
         let not_after_s = Certificate::of(first).map_err(|error| invalid(error.to_string()))?.not_after_s;

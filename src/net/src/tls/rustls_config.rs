@@ -16,7 +16,10 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVeri
 use super::peer_verifier::PeerVerifier;
 
 /// A certificate with its intermediate ones, and its private key.
-pub(super) type CertAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(super) struct CertAndKey {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+}
 
 /// The wall clock, by which the expiry of certificates is checked.
 #[derive(Debug)]
@@ -44,12 +47,12 @@ fn client() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, rustls::Error>
 /// signed by one of them. Then sessions cannot be resumed either, because a session could outlive the
 /// certificate with which it began.
 pub(super) fn for_clients(
-    (chain, key): CertAndKey,
+    own: CertAndKey,
     roots: Option<RootCertStore>,
 ) -> Result<ServerConfig, rustls::Error> {
     match roots {
-        Some(roots) => mutual((chain, key), verifier(roots)?),
-        None => server()?.with_no_client_auth().with_single_cert(chain, key),
+        Some(roots) => mutual(own, verifier(roots)?),
+        None => server()?.with_no_client_auth().with_single_cert(own.chain, own.key),
     }
 }
 
@@ -59,11 +62,8 @@ pub(super) fn for_peers(own: CertAndKey, roots: RootCertStore) -> Result<ServerC
     mutual(own, Arc::new(PeerVerifier(verifier(roots)?)))
 }
 
-fn mutual(
-    (chain, key): CertAndKey,
-    verifier: Arc<dyn ClientCertVerifier>,
-) -> Result<ServerConfig, rustls::Error> {
-    let mut config = server()?.with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
+fn mutual(own: CertAndKey, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, rustls::Error> {
+    let mut config = server()?.with_client_cert_verifier(verifier).with_single_cert(own.chain, own.key)?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -77,7 +77,7 @@ pub(super) fn for_dialling(
 ) -> Result<ClientConfig, rustls::Error> {
     let builder = client()?.with_root_certificates(roots);
     let mut config = match own {
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        Some(CertAndKey { chain, key }) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();

@@ -69,6 +69,10 @@ impl Stream {
     }
 
     /// Returns the address of the other end.
+    ///
+    /// # Errors
+    ///
+    /// If the TCP socket is no longer connected.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.tcp().map_or(Ok(UNIX_ADDRESS), TcpStream::peer_addr)
     }
@@ -86,12 +90,20 @@ impl Stream {
     }
 
     /// Returns the address of this end.
+    ///
+    /// # Errors
+    ///
+    /// If the operating system cannot report the address of the TCP socket.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.tcp().map_or(Ok(UNIX_ADDRESS), TcpStream::local_addr)
     }
 
-    /// Writes as many of `bytes` as possible without waiting. The error is `WouldBlock` if that is none. With
-    /// TLS, some of the written bytes may still be in a buffer: see [`Self::try_flush`].
+    /// Writes as many of `bytes` as possible without waiting. With TLS, some of the written bytes may still
+    /// be in a buffer: see [`Self::try_flush`].
+    ///
+    /// # Errors
+    ///
+    /// `WouldBlock` if no byte can be written now. Any other error means that the connection is broken.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(tcp) => tcp.try_write(bytes),
@@ -106,8 +118,11 @@ impl Stream {
         }
     }
 
-    /// Sends the bytes that are still in the TLS buffer. The error is `WouldBlock` if some of them stay
-    /// there.
+    /// Sends the bytes that are still in the TLS buffer.
+    ///
+    /// # Errors
+    ///
+    /// `WouldBlock` if some bytes stay in the buffer. Any other error means that the connection is broken.
     pub fn try_flush(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(_) | Self::Unix(_) => Ok(()),
@@ -230,7 +245,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
+    use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
     use crate::tls::{Dialer, Port, Security};
 
     /// Returns both ends of a connection: the accepting one and the dialling one.
@@ -238,7 +253,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let valid = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
         let authority = CertificateAuthority::new("CA", valid).unwrap();
-        let issued = authority.issue("n", &["localhost".into()], Purpose::Node, valid).unwrap();
+        let issued = authority.issue("n", &["localhost".into()], CertificatePurpose::Node, valid).unwrap();
         let [ca, cert, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
         std::fs::write(&ca, authority.certificate()).unwrap();
         std::fs::write(&cert, issued.certificate).unwrap();

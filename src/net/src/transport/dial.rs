@@ -161,7 +161,8 @@ pub(super) async fn call_once(
     context: &TransportContext,
     addr: &str,
     hello: Hello,
-    (service, body): (Service, Bytes),
+    service: Service,
+    body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, CallError> {
     let mut sent = false;

@@ -146,7 +146,8 @@ impl Health {
         if self.state != state {
             self.since = now;
         }
-        (self.state, self.evidence) = (state, evidence);
+        self.state = state;
+        self.evidence = evidence;
     }
 }
 

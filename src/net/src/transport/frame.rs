@@ -1,7 +1,7 @@
 //! Frames, the units that peers exchange, as values and as bytes. Pure.
 //!
 //! ```text
-//! length u32 | kind u8 | service u8 | call u64 | body          (little-endian; length counts what follows it)
+//! length u32 | kind u8 | service u8 | call u64 | body    (little-endian; length counts what follows it)
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -21,7 +21,7 @@ use super::dial::{Dialled, dial};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
 use super::link::Source;
-use super::network_backend::{Listener, PeerStream};
+use super::network_backend::{PeerListener, PeerStream};
 use super::options::{
     BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PEER_HANDSHAKES_MAX, PROBE_BACKOFF_MAX, PROBE_INTERVAL,
     RELAYED_CONNECTIONS_MAX,
@@ -29,11 +29,11 @@ use super::options::{
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
 use super::{CallOrigin, Handler, Lane, TransportShared, relay};
-use crate::admission::{Admission, Ticket};
+use crate::admission::{ConnectionAdmission, Ticket};
 use crate::tls::AcceptError;
 
 /// What a peer has opened a connection for.
-enum Purpose {
+enum ConnectionPurpose {
     /// The peer makes calls to this node.
     Calls,
     /// This node makes calls to the peer. `announced` is the cluster id in its welcome.
@@ -89,11 +89,11 @@ async fn connect_in_reverse(
 
 pub(super) async fn accept_all(
     shared: Arc<TransportShared>,
-    mut listener: Listener,
+    mut listener: PeerListener,
     handler: Arc<dyn Handler>,
 ) {
     let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
-    let handshakes = Admission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
+    let handshakes = ConnectionAdmission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
     let mut backoff = BACKOFF_MIN;
     loop {
         let stream = match listener.accept().await {
@@ -144,14 +144,14 @@ async fn serve(
     };
     drop(handshake_ticket);
     match purpose {
-        Purpose::Calls => {}
-        Purpose::Reverse { announced } => {
+        ConnectionPurpose::Calls => {}
+        ConnectionPurpose::Reverse { announced } => {
             if let Ok(link) = shared.peers.link(hello.node, hello.lane) {
                 link.offer(Dialled { stream, reader, announced, peer_cluster: hello.cluster });
             }
             return;
         }
-        Purpose::Relay { onward, permit: _relaying } => {
+        ConnectionPurpose::Relay { onward, permit: _relaying } => {
             drop(permit);
             let ended = relay::splice(stream, onward).await;
             return tracing::debug!(node = hello.node, ?ended, "a relayed connection has ended");
@@ -214,7 +214,7 @@ async fn handshake(
     shared: &TransportShared,
     stream: &mut PeerStream,
     reader: &mut FrameReader,
-) -> Result<(Hello, Purpose), CloseReason> {
+) -> Result<(Hello, ConnectionPurpose), CloseReason> {
     stream.set_nodelay()?;
     let frame = reader.read(stream, HELLO_BYTES_MAX).await?;
     if !matches!(frame.kind, FrameKind::Hello | FrameKind::ReverseHello | FrameKind::RelayHello) {
@@ -235,32 +235,31 @@ async fn check_hello(
     shared: &TransportShared,
     frame: PeerFrame,
     welcome: Welcome,
-) -> Result<(Hello, Purpose), HandshakeError> {
+) -> Result<(Hello, ConnectionPurpose), HandshakeError> {
     let hello = Hello::from_bytes(frame.body)?;
     hello.accept(welcome.node, welcome.cluster)?;
     let is_member = shared.context.is_same_cluster(hello.cluster);
     let purpose = match frame.kind {
-        FrameKind::Hello => Purpose::Calls,
+        FrameKind::Hello => ConnectionPurpose::Calls,
         _ if !is_member => {
             return Err(HandshakeError::Cluster { theirs: hello.cluster, ours: welcome.cluster });
         }
-        FrameKind::ReverseHello => Purpose::Reverse { announced: welcome.cluster },
-        _ => connect_onward(shared, frame.call)
-            .await
-            .map_err(|why| HandshakeError::Relay { to: frame.call, why })?,
+        FrameKind::ReverseHello => ConnectionPurpose::Reverse { announced: welcome.cluster },
+        _ => connect_onward(shared, frame.call).await?,
     };
     Ok((hello, purpose))
 }
 
 /// Opens the second hop of a relayed connection. It is always direct, so no route has more than one relay.
-async fn connect_onward(shared: &TransportShared, to: NodeId) -> Result<Purpose, String> {
-    let addr = shared.peers.addr(to).ok_or("its address is not known")?;
+async fn connect_onward(shared: &TransportShared, to: NodeId) -> Result<ConnectionPurpose, HandshakeError> {
+    let failed = |why| HandshakeError::Relay { to, why };
+    let addr = shared.peers.addr(to).ok_or_else(|| failed("its address is not known".to_owned()))?;
     let permit = Arc::clone(&shared.relay_permits).try_acquire_owned();
-    let permit =
-        permit.map_err(|_| format!("this node already relays {RELAYED_CONNECTIONS_MAX} connections"))?;
-    let onward = shared.context.net.connect(&addr).await.map_err(|error| error.to_string())?;
-    onward.set_nodelay().map_err(|error| error.to_string())?;
-    Ok(Purpose::Relay { onward, permit })
+    let permit = permit
+        .map_err(|_| failed(format!("this node already relays {RELAYED_CONNECTIONS_MAX} connections")))?;
+    let onward = shared.context.net.connect(&addr).await.map_err(|error| failed(error.to_string()))?;
+    onward.set_nodelay().map_err(|error| failed(error.to_string()))?;
+    Ok(ConnectionPurpose::Relay { onward, permit })
 }
 
 /// The accepting end of one connection. The transport lists it while it is open.

@@ -76,7 +76,7 @@ use crate::limits::{FRAME_BYTES_MAX, ROUND_TRIP_ADAPTED_MS_MAX};
 pub enum Lane {
     /// Raft messages, forwarded requests and administrative RPCs.
     Control,
-    /// Snapshot chunks.
+    /// Snapshot chunks, pieces of frozen views and access frequencies, which must not delay requests.
     Bulk,
     /// Stall notices and probes, which the liveness thread sends and receives. This lane carries no calls.
     Liveness,
@@ -139,8 +139,11 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Binds the listener. If the port is taken, the error names it. Peers are served only after
-    /// [`Self::serve`].
+    /// Binds the listener. Peers are served only after [`Self::serve`].
+    ///
+    /// # Errors
+    ///
+    /// If the address cannot be bound. If the port is taken, the error names it.
     pub async fn bind(config: TransportConfig) -> std::io::Result<Self> {
         Self::bind_with(config, Tuning::default()).await
     }
@@ -169,6 +172,10 @@ impl Transport {
 
     /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop
     /// is stalled. Without it, all routes stay direct. Call it once, before [`Self::serve`].
+    ///
+    /// # Errors
+    ///
+    /// If the thread or its runtime cannot be created.
     pub async fn start_liveness(&self) -> std::io::Result<()> {
         liveness::start(&self.shared).await
     }
@@ -223,6 +230,15 @@ impl Transport {
     ///
     /// The first call to a peer waits for the connection. While a peer cannot be reached, calls fail at once.
     /// A call to this node itself goes directly to its handler. Dropping the future gives up the call.
+    ///
+    /// # Errors
+    ///
+    /// - [`CallError::NotSent`] if there is no connection, the queue is full, or the body exceeds the frame
+    ///   size limit. The peer has not received the call.
+    /// - [`CallError::Refused`] if the handshake found another cluster, node id or protocol version. The peer
+    ///   has not received the call.
+    /// - [`CallError::Lost`] if the connection broke or the call timed out. The peer may have executed the
+    ///   call.
     pub async fn call(
         &self,
         node: NodeId,
@@ -236,6 +252,10 @@ impl Transport {
 
     /// Like [`Self::call`] on [`Lane::Control`], but later calls may overtake this one if it is large. Use it
     /// for calls that contain values, which would otherwise delay Raft messages.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::call`].
     pub async fn call_unordered(
         &self,
         node: NodeId,
@@ -297,6 +317,10 @@ impl Transport {
 
     /// Calls the node that listens at `addr`, over a separate connection. This is for seeds, whose ids are
     /// not known yet.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::call`]. A timeout while connecting is [`CallError::NotSent`].
     pub async fn call_addr(
         &self,
         addr: &str,
@@ -307,7 +331,7 @@ impl Transport {
         check_size(&body)?;
         let context = &self.shared.context;
         let hello = Hello::new(Lane::Control, context.node, 0);
-        dial::call_once(context, addr, hello, (service, body), timeout).await
+        dial::call_once(context, addr, hello, service, body, timeout).await
     }
 
     /// Returns the time since this node last received anything from a peer, on a connection in either

@@ -52,11 +52,11 @@ impl Net {
         }
     }
 
-    pub(super) async fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
+    pub(super) async fn listen(&self, addr: SocketAddr) -> io::Result<PeerListener> {
         match self {
-            Self::Tcp | Self::Tls(_) => Ok(Listener::Tcp(crate::listener::bind(addr)?)),
+            Self::Tcp | Self::Tls(_) => Ok(PeerListener::Tcp(crate::listener::bind(addr)?)),
             #[cfg(feature = "simulation")]
-            Self::Simulated(net) => Ok(Listener::Simulated(net.listen(addr)?)),
+            Self::Simulated(net) => Ok(PeerListener::Simulated(net.listen(addr)?)),
         }
     }
 
@@ -78,13 +78,13 @@ impl Net {
 }
 
 /// The listener that accepts peers.
-pub(super) enum Listener {
+pub(super) enum PeerListener {
     Tcp(TcpListener),
     #[cfg(feature = "simulation")]
     Simulated(Box<dyn SimulatedListener>),
 }
 
-impl Listener {
+impl PeerListener {
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(tcp) => tcp.local_addr(),

@@ -13,7 +13,7 @@ use quorate_base::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::context::TransportContext;
-use super::network_backend::Listener;
+use super::network_backend::PeerListener;
 use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
 use super::peers::Peers;
 use super::responder::{Outbox, Responder};
@@ -28,7 +28,7 @@ pub(super) struct TransportShared {
     pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
     pub(super) last_connection: AtomicU64,
     pub(super) relay_permits: Arc<Semaphore>,
-    pub(super) listener: Mutex<Option<Listener>>,
+    pub(super) listener: Mutex<Option<PeerListener>>,
     pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate_common::config::Config;
 use quorate_net::tls::Dialer;
-use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
+use quorate_net::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use quorate_util::clock::wall_ms;
 use tempfile::TempDir;
 
@@ -34,13 +34,13 @@ impl Certs {
         let ca = CertificateAuthority::new(&dir.path().display().to_string(), today()).unwrap();
         let certs = Self { dir, ca };
         std::fs::write(certs.file("ca.pem"), certs.ca.certificate()).unwrap();
-        certs.issue("node", Purpose::Node, today());
-        certs.issue("client", Purpose::Client, today());
+        certs.issue("node", CertificatePurpose::Node, today());
+        certs.issue("client", CertificatePurpose::Client, today());
         certs
     }
 
     /// Issues a certificate, replacing any with the same name.
-    pub(crate) fn issue(&self, name: &str, purpose: Purpose, validity: Validity) {
+    pub(crate) fn issue(&self, name: &str, purpose: CertificatePurpose, validity: Validity) {
         let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
         let issued = self.ca.issue(name, &hosts, purpose, validity).unwrap();
         std::fs::write(self.file(&format!("{name}.key")), issued.key).unwrap();

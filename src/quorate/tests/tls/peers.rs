@@ -1,6 +1,6 @@
 //! Mutual TLS between nodes.
 
-use quorate_net::tls::ca::Purpose;
+use quorate_net::tls::ca::CertificatePurpose;
 
 use super::{http, metric};
 use crate::support::{Certs, Cluster, Server, eventually, fresh_config, yesterday};
@@ -68,7 +68,7 @@ async fn node_from_another_ca_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_an_expired_certificate_is_rejected() {
     let certs = Certs::new();
-    certs.issue("late", Purpose::Node, yesterday());
+    certs.issue("late", CertificatePurpose::Node, yesterday());
     assert_join_rejected(&certs, |config| certs.configure(config, "late"), "expired").await;
 }
 

@@ -1,6 +1,6 @@
 //! Rejected TLS connections: plaintext, an untrusted CA, and missing or invalid certificates.
 
-use quorate_net::tls::ca::Purpose;
+use quorate_net::tls::ca::CertificatePurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -66,7 +66,7 @@ async fn clients_verify_the_ca_and_hostname() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_refuse_an_expired_server() {
     let certs = Certs::new();
-    certs.issue("node", Purpose::Node, yesterday());
+    certs.issue("node", CertificatePurpose::Node, yesterday());
     let cluster = single(&certs).await;
     let refused = http(&certs.dialer(), cluster.servers[0].http, "GET", "/livez", "").await.unwrap_err();
     assert!(refused.to_string().contains("expired"), "{refused}");
@@ -77,7 +77,7 @@ async fn clients_refuse_an_expired_server() {
 async fn client_auth_requires_a_valid_certificate() {
     let certs = Certs::new();
     let other = Certs::new();
-    certs.issue("late", Purpose::Client, yesterday());
+    certs.issue("late", CertificatePurpose::Client, yesterday());
     let cluster = Cluster::single_with(|config| {
         certs.configure(config, "node");
         config.tls_client_auth = true;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use quorate_net::tls::Dialer;
-use quorate_net::tls::ca::Purpose;
+use quorate_net::tls::ca::CertificatePurpose;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -36,7 +36,7 @@ async fn new_handshakes_use_the_new_certificate_and_connections_stay() {
     let before = server_certificate(&dialer, server.http).await;
     server.security.reload();
     assert_eq!(server_certificate(&dialer, server.http).await, before, "nothing changed");
-    certs.issue("node", Purpose::Node, today());
+    certs.issue("node", CertificatePurpose::Node, today());
     server.security.reload();
     for listener in [server.http, server.resp, server.resp_cluster] {
         assert_ne!(server_certificate(&dialer, listener).await, before);
@@ -61,10 +61,10 @@ async fn invalid_files_are_ignored_and_counted_once() {
         &|| std::fs::write(certs.file("node.pem"), "nonsense").unwrap(),
         &|| {
             // The key of another certificate.
-            certs.issue("node", Purpose::Node, today());
+            certs.issue("node", CertificatePurpose::Node, today());
             std::fs::copy(certs.file("client.key"), certs.file("node.key")).map(drop).unwrap();
         },
-        &|| certs.issue("node", Purpose::Node, yesterday()),
+        &|| certs.issue("node", CertificatePurpose::Node, yesterday()),
         &|| std::fs::remove_file(certs.file("node.key")).unwrap(),
     ];
     for (failures, corrupt) in (1..).zip(corrupt) {
@@ -74,7 +74,7 @@ async fn invalid_files_are_ignored_and_counted_once() {
         assert_eq!(server_certificate(&dialer, server.http).await, before);
         assert_eq!(metric(&dialer, server.http, refused).await, failures);
     }
-    certs.issue("node", Purpose::Node, today());
+    certs.issue("node", CertificatePurpose::Node, today());
     server.security.reload();
     assert_ne!(server_certificate(&dialer, server.http).await, before);
     cluster.stop().await;
@@ -115,7 +115,7 @@ async fn sighup_reloads_certificates() {
     let process = Process::start_with(&arguments);
     let dialer = certs.dialer();
     let before = server_certificate(&dialer, process.resp).await;
-    certs.issue("node", Purpose::Node, today());
+    certs.issue("node", CertificatePurpose::Node, today());
     process.signal(Signal::HUP);
     let changed = async || (server_certificate(&dialer, process.resp).await != before).then_some(());
     eventually("the new certificate is presented", changed).await;

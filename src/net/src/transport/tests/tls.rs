@@ -14,7 +14,7 @@ use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
 use super::super::{CallError, Lane, Net, Transport};
 use super::harness::*;
-use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
+use crate::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use crate::tls::{Dialer, Security};
 
 /// A CA and its issued certificates, in a temporary directory.
@@ -33,7 +33,7 @@ impl TestCa {
     }
 
     /// Returns a TLS network with a new certificate that trusts this CA.
-    fn net(&self, purpose: Purpose, hours: i64) -> Net {
+    fn net(&self, purpose: CertificatePurpose, hours: i64) -> Net {
         let hosts = ["127.0.0.1".to_owned()];
         let issued = self.authority.issue("n", &hosts, purpose, for_hours(hours)).unwrap();
         let [cert, key, ca] = ["cert", "key", "ca"].map(|name| self.dir.path().join(name));
@@ -47,7 +47,7 @@ impl TestCa {
     }
 
     fn node(&self) -> Net {
-        self.net(Purpose::Node, 24)
+        self.net(CertificatePurpose::Node, 24)
     }
 
     fn ca(&self) -> std::path::PathBuf {
@@ -119,7 +119,7 @@ async fn peers_with_different_cas_reject_each_other() {
 async fn expired_nodes_neither_dial_nor_are_dialled() {
     let signed = TestCa::new();
     let good = signed.node();
-    let late = signed.net(Purpose::Node, -1);
+    let late = signed.net(CertificatePurpose::Node, -1);
     let (one, _two) = pair_on(good.clone(), late.clone()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("expired"));
     let (one, two) = pair_on(late, good).await;
@@ -130,11 +130,11 @@ async fn expired_nodes_neither_dial_nor_are_dialled() {
 #[tokio::test]
 async fn client_certificate_is_rejected_as_a_peer() {
     let signed = TestCa::new();
-    let (one, two) = pair_on(signed.net(Purpose::Client, 24), signed.node()).await;
+    let (one, two) = pair_on(signed.net(CertificatePurpose::Client, 24), signed.node()).await;
     not_sent(call(&one, 2, "x").await);
     assert_eq!(two.stats().frames_in, 0);
     // Nor does one that is dialled.
-    let (one, _two) = pair_on(signed.node(), signed.net(Purpose::Client, 24)).await;
+    let (one, _two) = pair_on(signed.node(), signed.net(CertificatePurpose::Client, 24)).await;
     not_sent(call(&one, 2, "x").await);
 }
 
