@@ -26,6 +26,10 @@ pub fn put_log_id(out: &mut Out, id: &LogId) {
 }
 
 /// Reads a log id.
+///
+/// # Errors
+///
+/// [`DecodeError::UnexpectedEnd`] if the input is truncated.
 pub fn log_id(input: &mut Decoder) -> MessageResult<LogId> {
     let leader = LeaderId::new(input.u64()?, input.u64()?);
     Ok(LogId { leader_id: leader, index: input.u64()? })
@@ -39,6 +43,10 @@ pub fn put_vote(out: &mut Out, vote: &Vote) {
 }
 
 /// Reads a vote.
+///
+/// # Errors
+///
+/// If the input is truncated, or the `committed` flag is neither 0 nor 1.
 pub fn vote(input: &mut Decoder) -> MessageResult<Vote> {
     let leader_id = LeaderId::new(input.u64()?, input.u64()?);
     Ok(Vote { leader_id, committed: input.bool()? })
@@ -62,7 +70,7 @@ fn put_nodes(out: &mut Out, nodes: impl Iterator<Item = u64>) {
 }
 
 /// Reads a membership.
-pub fn membership(input: &mut Decoder) -> MessageResult<Membership> {
+pub(crate) fn membership(input: &mut Decoder) -> MessageResult<Membership> {
     let configs = (0..input.count()?).map(|_| nodes(input)).collect::<MessageResult<Vec<BTreeSet<u64>>>>()?;
     let nodes: BTreeMap<u64, EmptyNode> = nodes(input)?.into_iter().map(|id| (id, EmptyNode {})).collect();
     Membership::new(configs, nodes).map_err(|_| DecodeError::Invalid("membership"))
@@ -89,7 +97,7 @@ pub fn put_entry(out: &mut Out, entry: &RaftEntry) {
 }
 
 /// Reads an entry; the payload shares the input's buffer.
-pub fn entry(input: &mut Decoder) -> MessageResult<RaftEntry> {
+pub(crate) fn entry(input: &mut Decoder) -> MessageResult<RaftEntry> {
     let log_id = log_id(input)?;
     let payload = match input.u8()? {
         0 => Payload::Blank,
@@ -108,6 +116,10 @@ pub fn put_snapshot_meta(out: &mut Out, meta: &SnapshotMeta) {
 }
 
 /// Reads snapshot metadata.
+///
+/// # Errors
+///
+/// If the input is truncated, has an invalid flag, or contains a membership that openraft rejects.
 pub fn snapshot_meta(input: &mut Decoder) -> MessageResult<SnapshotMeta> {
     let last_log_id = input.option(log_id)?;
     let membership_id = input.option(log_id)?;
@@ -122,7 +134,7 @@ pub fn put_append(out: &mut Out, request: &AppendEntriesRequest<TypeConfig>) {
     put_option(out, request.leader_commit.as_ref(), put_log_id);
     put_varint(out, request.entries.len() as u64);
     out.reserve(payload_bytes(request) + request.entries.len() * ENTRY_HEADER_BYTES_MAX);
-    for entry in request.entries.iter() {
+    for entry in &request.entries {
         put_entry(out, entry);
     }
 }
@@ -137,6 +149,11 @@ pub fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
 }
 
 /// Reads an append-entries request.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an invalid flag, entry kind, membership or command batch header. The
+/// commands themselves are not decoded.
 pub fn append(input: &mut Decoder) -> MessageResult<AppendEntriesRequest<TypeConfig>> {
     Ok(AppendEntriesRequest {
         vote: vote(input)?,
@@ -166,6 +183,11 @@ pub fn put_append_response(out: &mut Out, response: &AppendResult<TypeConfig>) {
 }
 
 /// Reads an append-entries response.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an invalid flag or response kind. A rejection by the follower is the
+/// inner error.
 pub fn append_response(input: &mut Decoder) -> MessageResult<AppendResult<TypeConfig>> {
     Ok(match input.u8()? {
         0 => Ok(input.option(log_id)?),
@@ -194,6 +216,10 @@ pub fn put_vote_request(out: &mut Out, request: &VoteRequest<TypeConfig>) {
 }
 
 /// Reads a vote request.
+///
+/// # Errors
+///
+/// If the input is truncated, or a flag is neither 0 nor 1.
 pub fn vote_request(input: &mut Decoder) -> MessageResult<VoteRequest<TypeConfig>> {
     let mut request = VoteRequest::new(vote(input)?, input.option(log_id)?);
     request.leadership_transfer_from = input.option(vote)?;
@@ -208,6 +234,10 @@ pub fn put_vote_response(out: &mut Out, response: &VoteResponse<TypeConfig>) {
 }
 
 /// Reads a vote response.
+///
+/// # Errors
+///
+/// If the input is truncated, or a flag is neither 0 nor 1.
 pub fn vote_response(input: &mut Decoder) -> MessageResult<VoteResponse<TypeConfig>> {
     let vote = vote(input)?;
     let granted = input.bool()?;

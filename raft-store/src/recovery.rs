@@ -16,7 +16,7 @@ use openraft::vote::RaftLeaderId as _;
 use quorate_base::limits::REPLAY_BATCH_BYTES;
 use quorate_base::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
-use quorate_wal::{EntryId, SharedLog};
+use quorate_wal::{EntryId, LogBounds, SharedLog};
 use tokio::sync::oneshot;
 
 use crate::log_store::{GroupLog, from_stored, to_stored};
@@ -42,7 +42,7 @@ pub struct Gap {
 /// # Errors
 /// If the log or the snapshots have failed.
 pub fn gap(log: &SharedLog, snapshots: &SnapshotStore, group: GroupId) -> io::Result<Option<Gap>> {
-    let purged = log.bounds(group)?.0.map(|purged| purged.index);
+    let purged = log.bounds(group)?.purged.map(|purged| purged.index);
     let covered = snapshots.current(group).and_then(|snapshot| snapshot.metadata().last);
     let covered = covered.map(|last| last.index);
     Ok(purged.filter(|_| purged > covered).map(|at_least| Gap { at_least, covered }))
@@ -77,7 +77,7 @@ pub async fn reconcile(
 /// # Errors
 /// If the log has failed, or if an entry cannot be read.
 pub async fn truncate_conflicting(log: &SharedLog, group: GroupId, last: &LogId) -> io::Result<Option<u64>> {
-    let (purged, end) = log.bounds(group)?;
+    let LogBounds { purged, last: end } = log.bounds(group)?;
     let begin = purged.map_or(0, |id| id.index + 1);
     let end = end.map_or(0, |id| id.index);
     let mut from = None;
@@ -146,7 +146,7 @@ pub async fn replica_end(
 ) -> io::Result<Option<ReplicaEnd>> {
     let covered = snapshots.current(group).as_ref().map(snapshot_meta).transpose()?;
     let covered = covered.and_then(|meta| meta.last_log_id).map(|last| crate::entry_id(&last));
-    let logged = log.bounds(group)?.1;
+    let logged = log.bounds(group)?.last;
     let Some(last) = [logged, covered].into_iter().flatten().max_by_key(|id| (id.index, id.term)) else {
         return Ok(None);
     };
@@ -174,7 +174,7 @@ pub async fn stored_voters(
         voters.clone_from(meta.last_membership.membership().get_joint_config());
         next = meta.last_log_id.map_or(0, |last| last.index + 1);
     }
-    let end = log.bounds(group)?.1.map_or(0, |last| last.index + 1);
+    let end = log.bounds(group)?.last.map_or(0, |last| last.index + 1);
     let group_log = GroupLog::new(log, group);
     let mut batches = pin!(group_log.read_batches(next, end, REPLAY_BATCH_BYTES));
     while let Some(entries) = batches.try_next().await? {
@@ -214,7 +214,7 @@ pub async fn force_members(
         if last.term >= leader_id.term {
             return Ok(());
         }
-        if log.bounds(group)?.1.is_none_or(|logged| logged.index < last.index) {
+        if log.bounds(group)?.last.is_none_or(|logged| logged.index < last.index) {
             // The snapshot extends beyond the log, so the log must restart after the snapshot.
             log.purge(group, last).await?;
         }

@@ -111,12 +111,20 @@ impl Decoder {
         self.rest.len()
     }
 
-    /// Fails if unread bytes remain.
+    /// Checks that the whole input was read.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::Trailing`] if unread bytes remain.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.rest.len())) }
     }
 
     /// Returns the next `len` bytes, which share the input's buffer.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] if fewer than `len` bytes remain.
     #[inline]
     pub fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         self.ensure_remaining(len)?;
@@ -124,6 +132,10 @@ impl Decoder {
     }
 
     /// Reads one byte.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] at the end of the input.
     #[inline]
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.ensure_remaining(1)?;
@@ -131,18 +143,31 @@ impl Decoder {
     }
 
     /// Reads four little-endian bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] if fewer than four bytes remain.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.ensure_remaining(4)?;
         Ok(self.rest.get_u32_le())
     }
 
     /// Reads eight little-endian bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] if fewer than eight bytes remain.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.ensure_remaining(8)?;
         Ok(self.rest.get_u64_le())
     }
 
     /// Reads a LEB128 varint.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] if the input ends within the varint, and [`DecodeError::Invalid`] if it
+    /// exceeds 64 bits.
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
         if let Some(byte @ ..0x80) = self.rest.first().copied() {
             self.rest.advance(1);
@@ -163,8 +188,12 @@ impl Decoder {
         Err(DecodeError::Invalid("varint"))
     }
 
-    /// Reads the number of items in a sequence whose items take at least one byte each. Fails if the
-    /// remaining input is too short for that many, so the caller can safely allocate for the count.
+    /// Reads the number of items in a sequence whose items take at least one byte each.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::varint`], and [`DecodeError::UnexpectedEnd`] if the remaining input is too short for
+    /// that many items. The caller can therefore safely allocate for the count.
     pub fn count(&mut self) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Invalid("count"))?;
         self.ensure_remaining(count)?;
@@ -172,6 +201,10 @@ impl Decoder {
     }
 
     /// Reads a length-prefixed byte string.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::varint`], and [`DecodeError::UnexpectedEnd`] if the length exceeds the remaining input.
     #[inline]
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Invalid("length"))?;
@@ -179,6 +212,11 @@ impl Decoder {
     }
 
     /// Reads a byte that must be 0 or 1.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::UnexpectedEnd`] at the end of the input, and [`DecodeError::Unknown`] for any other
+    /// byte.
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
@@ -188,6 +226,10 @@ impl Decoder {
     }
 
     /// Reads an option encoded by [`put_option`].
+    ///
+    /// # Errors
+    ///
+    /// The error of [`Self::bool`] for the presence flag, or the error of `read`.
     pub fn option<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
@@ -196,6 +238,10 @@ impl Decoder {
     }
 
     /// Reads a value encoded by [`put_value`]. `T` must not be recursive, because nothing limits the depth.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError::Malformed`] if the input is truncated or is not a valid `T`.
     pub fn value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
         let (value, rest) = postcard::take_from_bytes(&self.rest)
             .map_err(|cause| DecodeError::Malformed { what: std::any::type_name::<T>(), cause })?;

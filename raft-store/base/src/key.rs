@@ -62,6 +62,10 @@ enum Stored {
 
 impl Key {
     /// Validates a user key and copies it. A long one gets an allocation of exactly the required size.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::TooLong`] if the user key exceeds [`KEY_BYTES_MAX`].
     #[inline]
     pub fn new(namespace: NamespaceId, user_key: &[u8]) -> Result<Self, KeyError> {
         check_user_key(user_key)?;
@@ -88,6 +92,11 @@ impl Key {
     }
 
     /// Reads the bytes that [`Key::as_bytes`] returned. A long key shares their buffer.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::Malformed`] if the bytes are too short for a namespace id, and [`KeyError::TooLong`] if
+    /// the user key exceeds [`KEY_BYTES_MAX`].
     #[inline]
     pub fn from_stored(bytes: Bytes) -> Result<Self, KeyError> {
         let (namespace, user_key) = bytes.split_first_chunk().ok_or(KeyError::Malformed)?;
@@ -98,6 +107,11 @@ impl Key {
     }
 
     /// Returns the key of a distributed lock.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::UnnamedLock`] if the name is empty, and [`KeyError::TooLong`] if the name and the lock
+    /// prefix exceed [`KEY_BYTES_MAX`].
     pub fn lock(namespace: NamespaceId, name: &[u8]) -> Result<Self, KeyError> {
         if name.is_empty() {
             return Err(KeyError::UnnamedLock);
@@ -175,6 +189,10 @@ impl Ord for Key {
 }
 
 /// Checks that a user key is not too long. As in Redis, it may be empty.
+///
+/// # Errors
+///
+/// [`KeyError::TooLong`] if the user key exceeds [`KEY_BYTES_MAX`].
 pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
     if user_key.len() <= KEY_BYTES_MAX { Ok(()) } else { Err(KeyError::TooLong(user_key.len())) }
 }

@@ -255,7 +255,11 @@ mod tests {
                     assert_eq!(database.get(&[n]).unwrap(), (n < 100).then(|| value(n).into()));
                 }
             };
-            std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(all))));
+            std::thread::scope(|scope| {
+                for _ in 0..8 {
+                    scope.spawn(all);
+                }
+            });
         };
         check(&database);
         Box::new(database).close().unwrap();
@@ -270,7 +274,11 @@ mod tests {
                 drop(Sled::open(dir.path()).unwrap());
             }
         };
-        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(open_often))));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(open_often);
+            }
+        });
     }
 
     #[test]

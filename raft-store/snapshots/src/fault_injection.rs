@@ -81,7 +81,8 @@ impl FaultySnapshots {
     /// its free space to the store; otherwise the store notices a full disk only when a flush fails.
     pub fn set_capacity(&self, bytes: Option<u64>, is_reported: bool) {
         let mut disk = self.0.lock();
-        (disk.capacity, disk.reports_free_space) = (bytes, is_reported);
+        disk.capacity = bytes;
+        disk.reports_free_space = is_reported;
     }
 
     /// Makes the `nth` write from now fail (0 is the next one).
@@ -129,6 +130,10 @@ impl FaultySnapshots {
     }
 
     /// Opens the store on this disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`SnapshotStore::open_simulated`].
     pub fn open_store(&self) -> Result<SnapshotStore> {
         SnapshotStore::open_simulated(self)
     }

@@ -118,16 +118,29 @@ impl fmt::Debug for SnapshotStore {
 impl SnapshotStore {
     /// Opens the store in the directory `path`, creating it if necessary. A volume with corrupt database
     /// files is quarantined and logged; its groups must then get their snapshots from peers.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::InUse`] if another store has the directory open, and [`SnapshotError::Failed`] or
+    /// [`SnapshotError::Full`] if an I/O operation fails.
     pub fn open(path: impl AsRef<Path>) -> Result<Self> {
         Self::open_with(path, SnapshotLimits::default())
     }
 
     /// Opens the store like [`Self::open`], within these limits.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::open`].
     pub fn open_with(path: impl AsRef<Path>, limits: SnapshotLimits) -> Result<Self> {
         Self::open_at(Box::new(SnapshotDir::lock(path.as_ref())?), limits)
     }
 
     /// Opens the store on an in-memory disk with fault injection.
+    ///
+    /// # Errors
+    ///
+    /// If an injected fault makes an I/O operation fail, as in [`Self::open`].
     #[cfg(any(test, feature = "simulation"))]
     pub fn open_simulated(disk: &fault_injection::FaultySnapshots) -> Result<Self> {
         Self::open_at(Box::new(disk.clone()), SnapshotLimits::default())
@@ -169,6 +182,11 @@ impl SnapshotStore {
     }
 
     /// Begins a snapshot of `group`.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::Full`] if disk space is insufficient, and [`SnapshotError::Failed`] or
+    /// [`SnapshotError::Closed`] if the store fails or has failed.
     pub fn begin(&self, group: GroupId) -> Result<SnapshotWriter> {
         let checked = self.0.disk.ensure_space(0);
         checked.map_err(|error| error.with_context(format_args!("beginning a snapshot of group {group}")))?;
@@ -179,6 +197,13 @@ impl SnapshotStore {
 
     /// Durably makes `snapshot` its group's current one. Returns `false` if the group already has a newer
     /// snapshot.
+    ///
+    /// # Errors
+    ///
+    /// - [`SnapshotError::Foreign`] if the snapshot belongs to another store. Nothing has changed.
+    /// - [`SnapshotError::Lost`] if the database that contains the snapshot has failed.
+    /// - [`SnapshotError::Full`] if disk space is insufficient, and [`SnapshotError::Failed`] or
+    ///   [`SnapshotError::Closed`] if the store fails or has failed.
     pub fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {
         if !self.owns(snapshot) {
             return Err(SnapshotError::Foreign(snapshot.id()));
@@ -191,8 +216,12 @@ impl SnapshotStore {
         committed
     }
 
-    /// Returns an error if the store has failed permanently, because a write failed for a reason other than a
-    /// full disk or corruption. It must then be reopened. Does not block.
+    /// Checks that the store still works. Does not block.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::Closed`] if a write has failed for a reason other than a full disk or corruption. The
+    /// store must then be reopened.
     pub fn health(&self) -> Result<()> {
         self.0.disk.check_health()
     }
@@ -241,13 +270,22 @@ impl SnapshotStore {
         with_one.map(|(&group, _)| group).collect()
     }
 
-    /// Reads the whole current snapshot of `group`, if it has one, and fails if it is corrupt.
+    /// Reads and verifies the whole current snapshot of `group`, if it has one.
+    ///
+    /// # Errors
+    ///
+    /// The first error of [`StoredSnapshot::read_chunk`].
     pub fn check(&self, group: GroupId) -> Result<()> {
         let Some(snapshot) = self.current(group) else { return Ok(()) };
         (0..snapshot.chunks()).try_for_each(|index| snapshot.read_chunk(index).map(drop))
     }
 
     /// Removes the current snapshot of `group`, durably. Returns whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::Full`] if disk space is insufficient, and [`SnapshotError::Failed`] or
+    /// [`SnapshotError::Closed`] if the store fails or has failed.
     pub fn remove(&self, group: GroupId) -> Result<bool> {
         let was_there = self.current(group).is_some();
         let removed = {
@@ -264,6 +302,11 @@ impl SnapshotStore {
 
     /// Removes obsolete volumes and closes idle ones. `begin`, `commit` and `remove` also do this. A volume
     /// that cannot be removed is retried by the next sweep.
+    ///
+    /// # Errors
+    ///
+    /// If the files of a volume cannot be removed, or an idle volume cannot be closed. The sweep stops at
+    /// that volume.
     pub fn sweep(&self) -> Result<()> {
         let _changing = self.0.change_lock.lock();
         loop {
@@ -287,6 +330,10 @@ impl SnapshotStore {
     }
 
     /// Returns the bytes that the store's files take.
+    ///
+    /// # Errors
+    ///
+    /// If the files cannot be listed or measured.
     pub fn disk_bytes(&self) -> Result<u64> {
         self.0.disk.bytes()
     }

@@ -52,6 +52,13 @@ impl SnapshotWriter {
     }
 
     /// Appends a chunk of at most `SNAPSHOT_CHUNK_BYTES_MAX` bytes. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// - [`SnapshotError::TooLarge`] if the chunk exceeds that limit, or the snapshot has too many chunks.
+    /// - [`SnapshotError::Lost`] if the database that contains the snapshot has failed.
+    /// - [`SnapshotError::Full`] if disk space is insufficient, and [`SnapshotError::Failed`] or
+    ///   [`SnapshotError::Closed`] if the store fails or has failed.
     pub fn put(&mut self, chunk: &[u8]) -> Result<()> {
         if chunk.len() > SNAPSHOT_CHUNK_BYTES_MAX {
             return Err(SnapshotError::TooLarge(chunk.len()));
@@ -61,6 +68,11 @@ impl SnapshotWriter {
 
     /// Verifies and appends a frame that [`StoredSnapshot::read_raw`] returned at another node. All frames
     /// must belong to one snapshot of this group, and come in order. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::put`], and [`SnapshotError::BadFrame`] if the frame is corrupt, out of order, or from
+    /// another snapshot.
     pub fn put_raw(&mut self, frame: &Bytes) -> Result<()> {
         if frame.len() > SNAPSHOT_CHUNK_BYTES_MAX {
             return Err(SnapshotError::TooLarge(frame.len()));
@@ -91,6 +103,11 @@ impl SnapshotWriter {
 
     /// Makes the snapshot durable and complete, with the metadata `meta`. [`super::SnapshotStore::commit`]
     /// makes it current. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::put`], if the chunks cannot be flushed to the disk. The snapshot must then be written
+    /// again.
     pub fn finish(self, meta: impl Into<SnapshotMetadata>) -> Result<StoredSnapshot> {
         let flushed = self.volume.flush(self.id);
         flushed.map_err(|error| error.with_context(format_args!("finishing {}", self.id)))?;
@@ -151,6 +168,11 @@ impl StoredSnapshot {
     }
 
     /// Returns the chunk `index`, counted from 0, as it was written. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::CorruptChunk`] if the chunk is missing, fails its checksum or does not decompress,
+    /// and [`SnapshotError::Failed`] if the database cannot be read.
     pub fn read_chunk(&self, index: u32) -> Result<Vec<u8>> {
         let mut chunk = Vec::new();
         self.read_chunk_into(index, &mut chunk)?;
@@ -159,6 +181,10 @@ impl StoredSnapshot {
 
     /// Reads a chunk like [`Self::read_chunk`], and replaces the content of `chunk` with it. A caller that
     /// reads many chunks saves much by reusing the memory.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::read_chunk`].
     pub fn read_chunk_into(&self, index: u32, chunk: &mut Vec<u8>) -> Result<()> {
         let (_, frame) = self.read(index)?;
         frame.decompress(chunk).map_err(|reason| self.corrupt(index, reason))
@@ -166,12 +192,21 @@ impl StoredSnapshot {
 
     /// Returns the frame of chunk `index`, verified and still compressed, for [`SnapshotWriter::put_raw`] at
     /// another node. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::read_chunk`], except that decompression is not attempted.
     pub fn read_raw(&self, index: u32) -> Result<Bytes> {
         Ok(self.read(index)?.0)
     }
 
     /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys.
     /// Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::read_chunk`], and [`SnapshotError::Invalid`] if the chunks are intact but the snapshot
+    /// does not load.
     pub fn validate(&self, exempt: &[Key]) -> Result<()> {
         let mut validator = SnapshotValidator::new(exempt);
         let mut chunk = Vec::new();

@@ -147,7 +147,8 @@ impl Volume {
     fn reset_memory_usage(&self, state: &mut VolumeState) {
         self.disk.resident.fetch_sub(state.resident, Ordering::Relaxed);
         self.disk.cached.fetch_sub(self.read.swap(0, Ordering::Relaxed), Ordering::Relaxed);
-        (state.unflushed, state.resident) = (0, 0);
+        state.unflushed = 0;
+        state.resident = 0;
     }
 
     fn write<T>(

@@ -130,11 +130,16 @@ struct State {
     digest: u64,
 }
 
-/// Group time, the last version, and every key.
-type Summary = (u64, u64, Vec<Lookup>);
+#[derive(Debug, PartialEq)]
+struct Summary {
+    time_ms: u64,
+    version: u64,
+    keys: Vec<Lookup>,
+}
 
 fn summarize(map: &TtlMap) -> Summary {
-    (map.time_ms(), map.version(), (0..2 * KEYS).map(|number| map.get(&key(number))).collect())
+    let keys = (0..2 * KEYS).map(|number| map.get(&key(number))).collect();
+    Summary { time_ms: map.time_ms(), version: map.version(), keys }
 }
 
 fn states(group: GroupId, entries: &[RaftEntry]) -> Vec<State> {
@@ -168,7 +173,11 @@ fn payload(index: u64, rng: &mut TestRng) -> Payload {
         }
         (1, _) => packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() })),
         (_, 1) => return Payload::Blank,
-        _ => (0..=rng.below(2)).for_each(|_| packer.push(&command(rng))),
+        _ => {
+            for _ in 0..=rng.below(2) {
+                packer.push(&command(rng));
+            }
+        }
     };
     // Not every entry moves time, and some let keys expire.
     Payload::Normal(packer.finish(index / 2 * 1000, index))

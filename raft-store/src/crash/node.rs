@@ -113,12 +113,14 @@ impl Node {
             replica.finish(&self.stores).await?;
         }
         self.poll_acks();
-        self.replicas.iter().for_each(Replica::check_end);
+        for replica in &self.replicas {
+            replica.check_end();
+        }
         Ok(())
     }
 
     fn poll_acks(&mut self) {
-        for replica in self.replicas.iter_mut() {
+        for replica in &mut self.replicas {
             replica.model.log.poll_acks();
         }
     }

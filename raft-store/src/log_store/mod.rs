@@ -19,7 +19,7 @@ use openraft::vote::RaftLeaderId as _;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_state::command::CommandBatch;
-use quorate_wal::{EntryId, LogEntry, SharedLog};
+use quorate_wal::{EntryId, LogBounds, LogEntry, SharedLog};
 use tokio::sync::watch;
 
 use self::chunked_read::batch_stream;
@@ -92,7 +92,9 @@ impl GroupLog {
         let found = entries.first().map(|entry| entry.log_id.index);
         let begins = match found {
             Some(found) => found == start,
-            None => start >= end || self.log.bounds(self.group)?.0.is_none_or(|purged| purged.index < start),
+            None => {
+                start >= end || self.log.bounds(self.group)?.purged.is_none_or(|purged| purged.index < start)
+            }
         };
         if begins {
             return Ok(entries);
@@ -106,7 +108,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let (purged, last) = self.log.bounds(self.group)?;
+        let LogBounds { purged, last } = self.log.bounds(self.group)?;
         Ok(LogState { last_purged_log_id: purged.map(log_id), last_log_id: last.map(log_id) })
     }
 
@@ -127,7 +129,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        for id in committed {
+        if let Some(id) = committed {
             self.log.commit(self.group, entry_id(&id));
         }
         Ok(())

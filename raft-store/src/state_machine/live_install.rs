@@ -89,7 +89,7 @@ impl GroupStateMachine {
         };
         if let Some(PendingInstall { meta, leaderships, .. }) = self.pending_install.take() {
             self.installed_through = meta.last_log_id;
-            self.replace(map, (meta, leaderships));
+            self.replace(map, meta, leaderships);
         }
         Ok(())
     }

@@ -310,18 +310,19 @@ impl GroupStateMachine {
 
     /// Replaces the state with a snapshot's contents, using all cores.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
-        let history = snapshot_history(&snapshot)?;
+        let (meta, leaderships) = snapshot_history(&snapshot)?;
         let readers = install::readers(&self.snapshots);
         let map = blocking(move || install::load(&snapshot, readers, &exempt)).await?;
-        let old = self.replace(map, history);
+        let old = self.replace(map, meta, leaderships);
         // Freeing millions of entries takes a while, so no task waits for it.
         quorate_base::blocking::spawn(move || free(old.into_dropped()));
         Ok(())
     }
 
     /// Replaces the whole state at once. Returns the old map, which the caller frees.
-    fn replace(&mut self, map: TtlMap, (meta, leaderships): (SnapshotMeta, Leaderships)) -> TtlMap {
-        (self.membership, self.leaderships) = (meta.last_membership, leaderships);
+    fn replace(&mut self, map: TtlMap, meta: SnapshotMeta, leaderships: Leaderships) -> TtlMap {
+        self.membership = meta.last_membership;
+        self.leaderships = leaderships;
         debug_validate(&map);
         let mut current = self.map.write();
         let old = std::mem::replace(&mut *current, map);

@@ -14,8 +14,15 @@ use crate::types::LogId;
 #[derive(Debug)]
 pub(super) struct ApplyTracker {
     group: GroupId,
-    /// The command's address, its name, and whether an operator may skip it.
-    current: Option<(CommandAddress, &'static str, bool)>,
+    current: Option<CurrentCommand>,
+}
+
+#[derive(Debug)]
+struct CurrentCommand {
+    address: CommandAddress,
+    name: &'static str,
+    /// Whether an operator may skip the command.
+    is_skippable: bool,
 }
 
 impl ApplyTracker {
@@ -26,8 +33,11 @@ impl ApplyTracker {
             return;
         };
         let address = CommandAddress::new(self.group, entry, position);
-        self.current =
-            Some((address, Command::NAMES[command.kind_index()], is_skippable(self.group, command)));
+        self.current = Some(CurrentCommand {
+            address,
+            name: Command::NAMES[command.kind_index()],
+            is_skippable: is_skippable(self.group, command),
+        });
         #[cfg(any(test, feature = "simulation"))]
         crate::panic_injection::seeded_panic(command);
     }
@@ -46,7 +56,8 @@ pub(super) fn catch_apply_panic<T>(
     let message = panic.downcast_ref::<String>().map(String::as_str);
     let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
     Err(io::Error::other(match tracker.current {
-        Some((address @ CommandAddress { index, position, .. }, name, is_skippable)) => {
+        Some(CurrentCommand { address, name, is_skippable }) => {
+            let CommandAddress { index, position, .. } = address;
             let remedy = match is_skippable {
                 true => format!(
                     "if it stops every replica, run `quorate repair --skip-command {address}` on all of them"

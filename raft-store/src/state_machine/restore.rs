@@ -63,7 +63,10 @@ impl GroupStateMachine {
             && meta.last_log_id > self.last_applied()
         {
             match loaded.filter(|(id, _)| *id == snapshot.id()) {
-                Some((_, map)) => drop(self.replace(map, snapshot_history(&snapshot)?)),
+                Some((_, map)) => {
+                    let (meta, leaderships) = snapshot_history(&snapshot)?;
+                    self.replace(map, meta, leaderships);
+                }
                 None => {
                     self.load(snapshot.clone(), exempt.to_vec()).await?;
                     if !exempt.is_empty() {
@@ -99,13 +102,13 @@ impl GroupStateMachine {
             Ok((entries, map.take_dropped()))
         });
         free(replayed.await?);
-        for members in members {
+        if let Some(members) = members {
             self.membership = members;
         }
         for &id in all_ids.iter() {
             self.leaderships.record(id);
         }
-        for &last in all_ids.last() {
+        if let Some(&last) = all_ids.last() {
             self.publish(last, &self.map.read());
         }
         Ok(())

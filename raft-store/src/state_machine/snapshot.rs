@@ -22,13 +22,20 @@ pub fn stored_meta(meta: &SnapshotMeta, leaderships: &Leaderships) -> SnapshotMe
     SnapshotMetadata { last: meta.last_log_id.map(position), extra: rest.into() }
 }
 
-/// Returns the metadata of `snapshot` as openraft's type. Fails if the stored metadata is invalid.
+/// Returns the metadata of `snapshot` as openraft's type.
+///
+/// # Errors
+///
+/// [`io::ErrorKind::InvalidData`] if the stored metadata does not decode.
 pub fn snapshot_meta(snapshot: &StoredSnapshot) -> io::Result<SnapshotMeta> {
     Ok(snapshot_history(snapshot)?.0)
 }
 
-/// Returns the metadata of `snapshot`, and the leaderships that it covers. Fails if the stored metadata is
-/// invalid.
+/// Returns the metadata of `snapshot`, and the leaderships that it covers.
+///
+/// # Errors
+///
+/// [`io::ErrorKind::InvalidData`] if the stored metadata does not decode.
 pub fn snapshot_history(snapshot: &StoredSnapshot) -> io::Result<(SnapshotMeta, Leaderships)> {
     read(snapshot.metadata()).map_err(|error| {
         let what = format!("cannot decode the metadata of {}: {error}", snapshot.id());

@@ -52,14 +52,14 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<GroupSnapshot> {
         let built = || io::Error::other("internal error: a snapshot builder was used twice");
-        let frozen = self.frozen.take().ok_or_else(built)?;
+        let (frozen, reader) = self.frozen.take().ok_or_else(built)?;
         let group = self.group;
         let meta = self.meta.clone();
         let snapshots = self.snapshots.clone();
         let commit_guard = self.commit_guard.clone();
         let forced = self.forced;
         let rejected = self.rejected.clone();
-        let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, meta) {
+        let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, reader, meta) {
             Err(error) if (error.is_retryable() || error.is_corruption()) && !forced => {
                 postpone(group, &snapshots, &error)
             }
@@ -96,7 +96,8 @@ fn build(
     group: GroupId,
     store: &SnapshotStore,
     commit_guard: &CommitGuard,
-    (frozen, reader): (FrozenMap, FrozenReader),
+    frozen: FrozenMap,
+    reader: FrozenReader,
     meta: SnapshotMetadata,
 ) -> Result<StoredSnapshot, SnapshotError> {
     let stored = write(group, store, frozen, meta)?;

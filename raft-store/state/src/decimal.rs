@@ -144,7 +144,8 @@ fn add(a: &mut [u8], b: &[u8]) {
     let mut carry = 0;
     for (a, b) in a.iter_mut().zip(b).rev() {
         let sum = *a + b + carry;
-        (*a, carry) = (sum % 10, sum / 10);
+        *a = sum % 10;
+        carry = sum / 10;
     }
 }
 
@@ -153,7 +154,8 @@ fn subtract(a: &mut [u8], b: &[u8]) {
     let mut borrowed = 0;
     for (a, b) in a.iter_mut().zip(b).rev() {
         let difference = 10 + *a - b - borrowed;
-        (*a, borrowed) = (difference % 10, 1 - difference / 10);
+        *a = difference % 10;
+        borrowed = 1 - difference / 10;
     }
 }
 

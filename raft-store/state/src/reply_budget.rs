@@ -64,7 +64,8 @@ impl ReplyBudget {
     /// Counts the estimated work of a command that is about to start.
     pub(crate) fn begin_command(&mut self, work_bytes: usize) {
         self.earlier_work_bytes = self.work_bytes();
-        (self.estimated_work_bytes, self.recorded_work_bytes) = (work_bytes, None);
+        self.estimated_work_bytes = work_bytes;
+        self.recorded_work_bytes = None;
     }
 
     /// Counts work of the current command, in place of its estimate.

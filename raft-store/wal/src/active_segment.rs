@@ -43,7 +43,8 @@ impl ActiveSegment {
         let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.size).max(end);
         batch.resize((padded_end - self.offset) as usize, 0);
         self.file.write_at(self.offset, batch)?;
-        (self.offset, self.batches) = (end, self.batches + 1);
+        self.offset = end;
+        self.batches += 1;
         if self.offset > self.written_to && bytes < BULK_BATCH_BYTES {
             self.written_to = self.size.min(self.offset + ZERO_FILL_CHUNK as u64).max(self.offset);
             self.file.write_at(self.offset, &vec![0; (self.written_to - self.offset) as usize])?;

@@ -23,10 +23,18 @@ impl Cursor {
     }
 }
 
+/// A live entry and its current position.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LiveEntry {
+    pub(crate) group: GroupId,
+    pub(crate) id: EntryId,
+    pub(crate) at: LogPosition,
+}
+
 /// The entries to move, and the cursor after they are moved.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Relocation {
-    pub(crate) entries: Vec<(GroupId, EntryId, LogPosition)>,
+    pub(crate) entries: Vec<LiveEntry>,
     pub(crate) after: Cursor,
     bytes: u64,
     scanned: usize,
@@ -69,10 +77,11 @@ impl Relocation {
                 return false;
             }
             if bytes > 0 {
-                self.entries.extend(state.entries.get(index).map(|(id, at)| (group, id, at)));
+                self.entries.extend(state.entries.get(index).map(|(id, at)| LiveEntry { group, id, at }));
             }
-            (self.scanned, self.bytes, live) =
-                (self.scanned + 1, self.bytes + bytes, live.saturating_sub(bytes));
+            self.scanned += 1;
+            self.bytes += bytes;
+            live = live.saturating_sub(bytes);
             self.after.index = index + 1;
         }
         true
@@ -95,7 +104,7 @@ mod tests {
     }
 
     fn selected(movable: &Relocation) -> Vec<(GroupId, u64)> {
-        movable.entries.iter().map(|(group, id, _)| (*group, id.index)).collect()
+        movable.entries.iter().map(|entry| (entry.group, entry.id.index)).collect()
     }
 
     #[test]

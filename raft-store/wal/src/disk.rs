@@ -15,34 +15,81 @@ const LOCK_FILE: &str = "LOCK";
 /// A directory of files.
 pub trait Disk: Debug + Send + Sync {
     /// Creates an empty file. If a file of that name exists, it is emptied.
+    ///
+    /// # Errors
+    ///
+    /// The file system's error, for example if the disk is full.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file for reading and writing.
+    ///
+    /// # Errors
+    ///
+    /// If the file does not exist or cannot be opened for writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file. This is durable after [`Disk::sync_dir`].
+    ///
+    /// # Errors
+    ///
+    /// If `from` does not exist, or the directory cannot be changed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file. This is durable after [`Disk::sync_dir`]. Readers that have the file open can still
     /// read it.
+    ///
+    /// # Errors
+    ///
+    /// If the file does not exist, or the directory cannot be changed.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Returns the names of all files, in no particular order.
+    ///
+    /// # Errors
+    ///
+    /// If the directory cannot be read.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Makes creations, renames and removals durable.
+    ///
+    /// # Errors
+    ///
+    /// If the sync fails. It is then unknown which changes are durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// Returns the free bytes that this process may use, not counting quotas.
+    ///
+    /// # Errors
+    ///
+    /// If the file system does not report its free space.
     fn free_bytes(&self) -> io::Result<u64>;
 }
 
 /// An open file.
 pub trait DiskFile: Debug + Send + Sync {
     /// Returns the length of the file in bytes.
+    ///
+    /// # Errors
+    ///
+    /// If the file's metadata cannot be read.
     fn size(&self) -> io::Result<u64>;
-    /// Fills `buffer` with the bytes from `offset` on, or fails.
+    /// Fills `buffer` with the bytes from `offset` on.
+    ///
+    /// # Errors
+    ///
+    /// If the file ends before `buffer` is full, or the device fails.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`. The file grows if necessary.
+    ///
+    /// # Errors
+    ///
+    /// If the disk is full or the device fails. Some of the bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Preallocates the first `bytes` of the file, or fails immediately if free space is insufficient. Does
-    /// nothing on a file system without preallocation.
+    /// Preallocates the first `bytes` of the file. Does nothing on a file system without preallocation.
+    ///
+    /// # Errors
+    ///
+    /// Fails immediately if free space is insufficient.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
     /// Returns once everything written, and the length of the file, is on disk.
+    ///
+    /// # Errors
+    ///
+    /// If the sync fails. It is then unknown which writes are durable, even if a later sync succeeds.
     fn sync_data(&self) -> io::Result<()>;
     /// Hints that the synced part of the first `bytes` may be dropped from the page cache.
     fn uncache(&self, _bytes: u64) {}
@@ -61,8 +108,12 @@ pub struct FsDisk {
 }
 
 impl FsDisk {
-    /// Creates `dir` if it is absent, and locks it. Returns [`WalError::Locked`] if another process or log
-    /// has it.
+    /// Creates `dir` if it is absent, and locks it.
+    ///
+    /// # Errors
+    ///
+    /// [`WalError::Locked`] if another process or log has locked it, and [`WalError::Io`] if it cannot be
+    /// created or opened.
     pub fn lock(dir: &Path) -> Result<Self, WalError> {
         let name = dir.display().to_string();
         let file = (|| {

@@ -68,10 +68,10 @@ mod tests;
 
 pub use disk::{Disk, DiskFile, FsDisk};
 pub use error::WalError;
-pub use log::SharedLog;
+pub use log::{LogBounds, SharedLog};
 #[cfg(any(test, feature = "simulation"))]
 pub use manual_driver::LogSteps;
 pub use operation::OnDurable;
 pub use options::{APPEND_BYTES_MAX, SpaceLimits, WalOptions};
 pub use record::{EntryId, LogEntry};
-pub use stats::{GroupStats, WalHistograms, WalStats};
+pub use stats::{GroupLogStats, WalHistograms, WalStats};

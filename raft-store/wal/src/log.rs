@@ -10,7 +10,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
-use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use crate::disk::{Disk, FsDisk};
 use crate::error::WalError;
@@ -22,13 +22,22 @@ use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
 use crate::segment_thread::SegmentThread;
 use crate::state::{WalState, closed};
-use crate::stats::{GroupStats, WalHistograms, WalStats};
+use crate::stats::{GroupLogStats, WalHistograms, WalStats};
 use crate::writer_thread::{Driver, LogShared};
 
 /// A node's write-ahead log. Clones share the log, and dropping the last one closes it.
 #[derive(Clone)]
 pub struct SharedLog {
     inner: Arc<Inner>,
+}
+
+/// Where a group's log begins and ends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LogBounds {
+    /// The last purged entry.
+    pub purged: Option<EntryId>,
+    /// The last entry. If the log is empty, this is the last purged entry.
+    pub last: Option<EntryId>,
 }
 
 struct Inner {
@@ -62,14 +71,23 @@ async fn yield_to_ready_tasks() {
 impl SharedLog {
     /// Opens the log in `dir`, or creates a new one there.
     ///
-    /// Fails if another process has the log open, if a file cannot be read, or if the log is corrupt in a way
-    /// that a crash cannot explain; see [`WalError`].
+    /// # Errors
+    ///
+    /// - [`WalError::Locked`] if another process has the log open.
+    /// - [`WalError::Io`] if a file cannot be read or written.
+    /// - [`WalError::UnknownVersion`] if a segment has another format.
+    /// - [`WalError::Corrupt`], [`WalError::MissingSegment`] or [`WalError::Hole`] if the log is damaged in a
+    ///   way that a crash cannot explain.
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self, WalError> {
         Self::open_with(dir, options, &|_, _| ())
     }
 
     /// Returns whether `dir` contains a log. A caller that expects an existing log must check this before
     /// opening: a newly created log would have lost its votes.
+    ///
+    /// # Errors
+    ///
+    /// If `dir` exists but cannot be read.
     pub fn exists(dir: &Path) -> io::Result<bool> {
         match std::fs::read_dir(dir) {
             Ok(mut files) => Ok(files.any(|file| {
@@ -84,11 +102,19 @@ impl SharedLog {
 
     /// Opens the log like [`Self::open`]. Calls `progress` every few MiB with the bytes read so far and the
     /// total.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::open`].
     pub fn open_with(dir: &Path, options: WalOptions, progress: &dyn Fn(u64, u64)) -> Result<Self, WalError> {
         Self::start(Arc::new(FsDisk::lock(dir)?), options, progress)
     }
 
     /// Opens the log like [`Self::open`], but on any [`Disk`]. No other log may use that disk.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::open`], except that no lock is taken.
     pub fn open_on(disk: Arc<dyn Disk>, options: WalOptions) -> Result<Self, WalError> {
         Self::start(disk, options, &|_, _| ())
     }
@@ -133,15 +159,20 @@ impl SharedLog {
     /// Appends entries. They can be read when this returns. `done` is called once they are durable, or once
     /// the log has failed. Waits while the queue is full.
     ///
-    /// If this returns an error, nothing was appended and `done` is not called. That happens if the entries
-    /// leave a gap, if they take more than [`crate::APPEND_BYTES_MAX`] bytes, or if the log has failed or is
-    /// closed.
+    /// # Errors
+    ///
+    /// If the entries leave a gap, if they take more than [`crate::APPEND_BYTES_MAX`] bytes, or if the log
+    /// has failed or is closed. Then nothing was appended and `done` is not called.
     pub async fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: OnDurable) -> io::Result<()> {
         self.submit(LogChange::Append { group, entries, deferred: false }, Some(done)).await
     }
 
     /// Appends entries like [`Self::append`], but may call `done` before the sync, once the entries would
     /// survive a process crash. The sync starts within [`WalOptions::sync_within`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::append`].
     pub async fn append_deferred(
         &self,
         group: GroupId,
@@ -161,6 +192,11 @@ impl SharedLog {
 
     /// Records that nothing depends any longer on the entries that a group may have lost. This is durable on
     /// return.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed or is closed. If that happens after the record was queued, it may or may not be
+    /// durable.
     pub async fn mark_recovered(&self, group: GroupId) -> io::Result<()> {
         self.submit_and_wait(LogChange::Recovered { group }).await
     }
@@ -175,6 +211,10 @@ impl SharedLog {
     }
 
     /// Returns a group's last durably recorded committed entry, if the log contains that entry.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed; see [`Self::health`].
     pub fn committed(&self, group: GroupId) -> io::Result<Option<EntryId>> {
         let memory = self.memory();
         memory.check()?;
@@ -182,24 +222,43 @@ impl SharedLog {
     }
 
     /// Saves a group's vote. The vote is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed or is closed. If that happens after the vote was queued, it may or may not be
+    /// durable.
     pub async fn save_vote(&self, group: GroupId, vote: Bytes) -> io::Result<()> {
         self.submit_and_wait(LogChange::Vote { group, vote }).await
     }
 
     /// Removes a group's entries from index `from` on. This is durable on return, because the caller may next
     /// persist a snapshot that replaces them, and the two must never coexist on disk.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed or is closed. If that happens after the truncation was queued, it may or may not
+    /// be durable.
     pub async fn truncate(&self, group: GroupId, from: u64) -> io::Result<()> {
         self.submit_and_wait(LogChange::Truncate { group, from }).await
     }
 
     /// Removes a group's entries up to `upto`, which may lie after its last entry. The purge becomes durable
     /// before anything that is appended later. After a crash older entries may be back.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed or is closed. Then nothing was purged.
     pub async fn purge(&self, group: GroupId, upto: EntryId) -> io::Result<()> {
         self.submit(LogChange::Purge { group, upto }, None).await
     }
 
     /// Removes all entries of a group and the record of its last purge, so that its log may begin at any
     /// index. The group keeps its vote. This is durable on return.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed or is closed. If that happens after the removal was queued, it may or may not be
+    /// durable.
     pub async fn clear(&self, group: GroupId) -> io::Result<()> {
         self.submit_and_wait(LogChange::Clear { group }).await
     }
@@ -239,7 +298,9 @@ impl SharedLog {
             memory.queue.len() == 1
         };
         // Forget the queue permits so that they stay taken. Completing the operation adds them back.
-        permit.into_iter().for_each(SemaphorePermit::forget);
+        if let Some(permit) = permit {
+            permit.forget();
+        }
         if is_first && self.inner.has_thread {
             // Group commit: let other ready groups enqueue their appends first, so that they share the
             // wake-up and the sync.
@@ -251,12 +312,20 @@ impl SharedLog {
 
     /// Returns the available entries of `start..end` in order, up to `bytes_max` bytes in total, but at least
     /// one if there is any. Entries that are not cached are read from disk and verified.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed, or an entry cannot be read from disk or is corrupt.
     pub fn read(&self, group: GroupId, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<LogEntry>> {
         load_all(self.memory().find(group, start, end, bytes_max)?)
     }
 
     /// Reads entries like [`Self::read`], for async callers. Entries on disk are read on a thread that may
     /// block, which needs tokio's runtime.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::read`], and if the blocking task does not complete.
     pub async fn fetch(
         &self,
         group: GroupId,
@@ -271,15 +340,23 @@ impl SharedLog {
         blocking::run(|| load_all(locations)).await.map_err(io::Error::other)?
     }
 
-    /// Returns a group's last purged entry and its last entry. If the log is empty, the last entry is the
-    /// purged one.
-    pub fn bounds(&self, group: GroupId) -> io::Result<(Option<EntryId>, Option<EntryId>)> {
+    /// Returns where a group's log begins and ends.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed; see [`Self::health`].
+    pub fn bounds(&self, group: GroupId) -> io::Result<LogBounds> {
         let memory = self.memory();
         memory.check()?;
-        Ok(memory.bounds(group))
+        let (purged, last) = memory.bounds(group);
+        Ok(LogBounds { purged, last })
     }
 
     /// Returns a group's last durable vote.
+    ///
+    /// # Errors
+    ///
+    /// If the log has failed; see [`Self::health`].
     pub fn vote(&self, group: GroupId) -> io::Result<Option<Bytes>> {
         let memory = self.memory();
         memory.check()?;
@@ -287,7 +364,7 @@ impl SharedLog {
     }
 
     /// Returns the space a group has taken in the log since its last purge.
-    pub fn group_stats(&self, group: GroupId) -> GroupStats {
+    pub fn group_stats(&self, group: GroupId) -> GroupLogStats {
         self.memory().view.groups.get(&group).map(|view| view.stats()).unwrap_or_default()
     }
 
@@ -331,8 +408,12 @@ impl SharedLog {
         self.memory().histograms.clone()
     }
 
-    /// Returns an error if the log has failed and accepts no more writes. The log never recovers from that;
-    /// it has to be opened again.
+    /// Checks that the log has not failed.
+    ///
+    /// # Errors
+    ///
+    /// [`WalError::Failed`] after a failed write or sync. The log never recovers from that; it has to be
+    /// opened again.
     pub fn health(&self) -> Result<(), WalError> {
         self.memory().failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_wal()))
     }
@@ -344,8 +425,12 @@ impl SharedLog {
         self.inner.shared.supply.full()
     }
 
-    /// Writes all queued operations and stops the log. Later operations fail. If operations are still waiting
-    /// for disk space, they fail too and this returns [`WalError::Full`].
+    /// Writes all queued operations and stops the log. Later operations fail.
+    ///
+    /// # Errors
+    ///
+    /// [`WalError::Failed`] if the log has failed. [`WalError::Full`] if operations were still waiting for
+    /// disk space; those operations fail too.
     pub fn close(&self) -> Result<(), WalError> {
         self.inner.close();
         self.health()?;

@@ -32,6 +32,10 @@ impl fmt::Debug for LogSteps {
 impl SharedLog {
     /// Opens a log like [`Self::open_on`], but without threads: it writes only when stepped manually.
     /// [`Self::close`] only rejects further operations; [`LogSteps::finish`] completes the shutdown.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::open_on`].
     pub fn open_stepped(disk: Arc<dyn Disk>, options: WalOptions) -> Result<(Self, LogSteps), WalError> {
         let options = options.clamped();
         let recovered = recover(&*disk, &options, &|_, _| ())?;

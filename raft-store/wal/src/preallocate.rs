@@ -140,7 +140,8 @@ impl Preallocator {
         let mut state = self.state.lock();
         let was_full = state.disk_full_reason.is_some();
         let had_failed = state.failure.is_some();
-        (state.disk_full_reason, state.failure) = (None, None);
+        state.disk_full_reason = None;
+        state.failure = None;
         self.at_limit.store(matches!(result, Ok(None)), Ordering::Release);
         match result {
             Ok(None) => {}

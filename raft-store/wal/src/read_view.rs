@@ -19,7 +19,7 @@ use quorate_base::GroupId;
 use crate::entry_positions::Entries;
 use crate::index::Index;
 use crate::record::{EntryId, LogEntry};
-use crate::stats::GroupStats;
+use crate::stats::GroupLogStats;
 
 /// The number of stale operations allowed in the cache's eviction queue before they are removed.
 const EVICTION_SLACK: usize = 64;
@@ -119,9 +119,9 @@ impl GroupEntries {
         self.cached.range(from..self.cached_below(end).max(from))
     }
 
-    pub(crate) fn stats(&self) -> GroupStats {
+    pub(crate) fn stats(&self) -> GroupLogStats {
         let stored = self.stored.end - self.stored.start;
-        GroupStats {
+        GroupLogStats {
             entries: stored + self.cached.len() as u64,
             bytes: self.bytes,
             first_index: self.first_index(),

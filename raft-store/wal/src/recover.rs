@@ -238,7 +238,8 @@ impl SegmentScan {
         })?;
         self.next_batch = frame.batch + 1;
         self.newest = self.newest.max(frame.batch);
-        (self.segment_id, self.offset) = (segment_id, at + frame.end);
+        self.segment_id = segment_id;
+        self.offset = at + frame.end;
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use prometheus::{Histogram, HistogramOpts};
 
 /// One group's usage of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct GroupStats {
+pub struct GroupLogStats {
     /// The number of entries since the last purge.
     pub entries: u64,
     /// The bytes that the group's unpurged entries take in segments.

@@ -459,8 +459,10 @@ impl Writer {
         let memory = memory.lock();
         let Relocation { entries, after, .. } =
             compaction::next(&memory.index, segment, self.compaction_cursor);
-        let locations: Vec<_> =
-            entries.into_iter().map(|(group, id, at)| (group, memory.locate(group, id, at))).collect();
+        let locations: Vec<_> = entries
+            .into_iter()
+            .map(|entry| (entry.group, memory.locate(entry.group, entry.id, entry.at)))
+            .collect();
         drop(memory);
         let load = |(group, location): (GroupId, Option<EntryLocation>)| {
             Ok((group, location.ok_or(io::ErrorKind::NotFound)?.load()?))

@@ -16,7 +16,7 @@ use crate::digests::Checks;
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
 use crate::log_floor::LogFloor;
-use crate::watch::blocked_keys::BlockedKeys;
+use crate::watch::blocked_keys::BlockedKeyTable;
 use crate::watch::keyspace_events::KeyEventFeed;
 use crate::watch::{ChangeBuffer, ChangePosition};
 use crate::{GroupDeps, KeyStats};
@@ -33,7 +33,7 @@ pub(crate) struct AppliedState {
     pub(crate) clock: GroupClock,
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
-    pub(crate) blocked_keys: BlockedKeys,
+    pub(crate) blocked_keys: BlockedKeyTable,
     pub(crate) checks: Checks,
     copy_gate: Arc<CopyGate>,
     /// The size of the map, which can be read while the map is locked.
@@ -64,7 +64,7 @@ impl AppliedState {
             clock: GroupClock::new(),
             evictor: Evictor::default(),
             changes: ChangeBuffer::new(deps.changes.clone()),
-            blocked_keys: BlockedKeys::default(),
+            blocked_keys: BlockedKeyTable::default(),
             checks: Checks::default(),
             copy_gate: deps.copy_gate.clone(),
             map_bytes: AtomicU64::new(0),
@@ -141,7 +141,7 @@ impl ApplyObserver for AppliedState {
     }
 
     fn on_key_events(&self, log_id: &LogId, events: Vec<KeyEvent>) {
-        self.key_events.add(self.group, (log_id.leader_id.term, log_id.index), events);
+        self.key_events.add(self.group, log_id.leader_id.term, log_id.index, events);
     }
 
     fn wants_changes(&self) -> bool {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::api_types::{GroupView, ReplicaView, Transfer, TransferPhase};
-use quorate_wal::GroupStats;
+use quorate_wal::GroupLogStats;
 use tokio::time::Instant;
 
 use crate::limits::{
@@ -54,7 +54,7 @@ impl CatchUps {
     }
 
     /// Ends an interval. The log may still grow by `headroom_bytes`.
-    pub(crate) fn pace(&self, view: &GroupView, log: &GroupStats, headroom_bytes: u64) {
+    pub(crate) fn pace(&self, view: &GroupView, log: &GroupLogStats, headroom_bytes: u64) {
         let mut applied = self.applied.lock();
         if applied.len() == CAUGHT_UP_INTERVALS {
             applied.pop_front();

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use openraft::metrics::WaitError;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::snapshot::InvalidSnapshot;
-use quorate_wal::{GroupStats, SharedLog};
+use quorate_wal::{GroupLogStats, SharedLog};
 use raft_store::types::LogId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use crate::snapshot::transfer_pin::OutgoingSnapshot;
 use crate::{GroupDeps, GroupMetrics, metrics_of};
 
 /// The snapshots of one replica, and the log that they allow to purge.
-pub struct Snapshots {
+pub struct ReplicaSnapshots {
     pub(crate) id: GroupId,
     pub(crate) leadership: Leadership,
     pub(crate) log: SharedLog,
@@ -28,9 +28,14 @@ pub struct Snapshots {
     pub(crate) rejected_snapshots: watch::Receiver<Option<InvalidSnapshot>>,
 }
 
-impl Snapshots {
+impl ReplicaSnapshots {
     /// Takes a snapshot now and returns its last index. The request is repeated because openraft ignores it
     /// while another snapshot, which may not cover everything, is being built.
+    ///
+    /// # Errors
+    ///
+    /// [`ChangeError::TimedOut`] at the deadline; the snapshot may still complete. [`ChangeError::Unknown`]
+    /// if Raft has stopped, or if the snapshot was rejected because it would not load.
     pub async fn take(&self, deadline: Instant) -> Result<Option<u64>, ChangeError> {
         let unknown = |error: &dyn std::fmt::Display| ChangeError::Unknown(error.to_string());
         let version = self.leadership.applied.version();
@@ -75,6 +80,10 @@ impl Snapshots {
 
     /// Sends a snapshot of this replica that covers `at_least` to a node whose replica needs one. Takes a new
     /// one if the current one does not cover it. Returns the last index in the snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If [`Self::take`] fails, if this replica has not applied `at_least` yet, or if the transfer fails.
     pub async fn send(&self, deps: &GroupDeps, target: NodeId, at_least: u64) -> anyhow::Result<u64> {
         let current = || {
             let stored = deps.snapshots.current(self.id)?;
@@ -111,7 +120,7 @@ impl Snapshots {
             self.outgoing.release_if_caught_up(kept_from(&log, keep_bytes).unwrap_or(0), matched);
         });
         // The log's first entry cannot be used here, because a log may be purged completely.
-        let purged = self.log.bounds(self.id).ok().and_then(|(purged, _)| purged);
+        let purged = self.log.bounds(self.id).ok().and_then(|bounds| bounds.purged);
         self.outgoing.pinned_index(purged.map(|id| id.index), Instant::now())
     }
 
@@ -160,7 +169,7 @@ impl Snapshots {
 
 /// Returns the index at which about the newest `keep_bytes` of a log begin, as if all entries had the same
 /// size. Returns `None` if the log is empty.
-fn kept_from(log: &GroupStats, keep_bytes: u64) -> Option<u64> {
+fn kept_from(log: &GroupLogStats, keep_bytes: u64) -> Option<u64> {
     let entry_bytes = (log.bytes / log.entries.max(1)).max(1);
     Some(log.last_index?.saturating_sub(keep_bytes / entry_bytes) + 1)
 }

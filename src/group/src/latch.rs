@@ -1,7 +1,8 @@
 //! Latches: the leader's in-memory queues, which keep other writes off the keys of a read-modify-write
 //! transaction.
 //!
-//! Latches only give progress. They are not replicated, so the holder's commit still validates what it read.
+//! Latches ensure progress, not correctness. They are not replicated, so the holder's commit still validates
+//! what it read.
 //! A request joins the queues of all its keys at once, so requests within one group cannot deadlock.
 //!
 //! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock
@@ -318,7 +319,7 @@ impl LatchTicket {
         }
     }
 
-    /// Waits until [`Latches::release`] is called for this latch.
+    /// Waits until [`ReplicaLatches::release`] is called for this latch.
     pub async fn released(&self) {
         self.wait_until(|queues| !queues.requests.contains_key(&self.number)).await;
     }
@@ -341,19 +342,23 @@ impl Drop for LatchTicket {
 }
 
 /// Makes writes and read-modify-write transactions wait for their keys at the leader.
-pub struct Latches {
+pub struct ReplicaLatches {
     table: Arc<LatchTable>,
     leadership: Leadership,
     batcher: Batcher,
 }
 
-impl Latches {
+impl ReplicaLatches {
     pub(crate) fn new(leadership: Leadership, batcher: Batcher) -> Self {
         Self { table: Arc::default(), leadership, batcher }
     }
 
     /// Latches keys, after the latches and writes that arrived earlier. On return, those writes are applied
     /// and no cross-group transaction locks the keys.
+    ///
+    /// # Errors
+    ///
+    /// [`Contended::QueueFull`] if too many requests are waiting. No key is latched.
     pub async fn acquire(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
         let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
@@ -379,10 +384,18 @@ impl Latches {
         }
     }
 
-    /// Waits until no latch holds a key that the batch needs, and no cross-group transaction whose `Finish`
-    /// is not queued yet. Prepares may deadlock, so the caller limits the wait to the batch's patience. The
-    /// caller keeps the tickets until it has proposed the batch, so that later latches and prepares wait for
-    /// it. A latch holder's own batch never waits.
+    /// Waits until the batch's keys are neither latched nor locked by a cross-group transaction. A
+    /// transaction whose `Finish` is already queued does not count. Prepares may deadlock, so the caller
+    /// limits the wait to the batch's patience. The caller keeps the tickets until it has proposed the batch,
+    /// so that later latches and prepares wait for it.
+    ///
+    /// # Errors
+    ///
+    /// Nothing was proposed in any of these cases:
+    ///
+    /// - [`Contended::WouldDeadlock`] if the batch of a latch holder would have to wait.
+    /// - [`Contended::Joined`] if a batch that joins several requests would have to wait.
+    /// - [`Contended::QueueFull`] if too many requests are waiting.
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
         // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before
         // the batch has a ticket, so that two readers cannot wait for each other.
@@ -392,7 +405,8 @@ impl Latches {
             self.table.give_way(batch, starves).await?;
         }
         let tickets = self.queue_for_keys(batch).await?;
-        // This comes last, because an invalidation may have arrived in the meantime. It waits for no ticket.
+        // Invalidations are checked last, because one may have arrived while the batch waited for its keys.
+        // An invalidation waits for no ticket, so the batch can keep its tickets without a deadlock.
         if self.table.has_invalidations() {
             let starves = |prepare: &Command, last| {
                 let map = self.leadership.map.read();
@@ -419,8 +433,8 @@ impl Latches {
         if batch.is_joined() {
             return Err(Contended::Joined);
         }
-        // The batch must not wait for earlier requests here: this includes keys that it only reads, and the
-        // reader may have latched them.
+        // The batch must not wait for earlier requests here: `keys` includes keys that the batch only reads,
+        // and the reader itself may have latched them.
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
         tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));

@@ -81,11 +81,11 @@ use tokio::task::AbortHandle;
 use crate::leadership::Leadership;
 use crate::leadership::recovery::Recovery;
 
-pub use compaction::Snapshots;
+pub use compaction::ReplicaSnapshots;
 pub use digests::ReplicaDigests;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use key_stats::{KeyAccesses, KeyStats};
-pub use latch::{Contended, LatchTicket, Latches};
+pub use latch::{Contended, LatchTicket, ReplicaLatches};
 pub use leader_progress::watch_leader_progress;
 pub use leadership::divergence::Divergence;
 pub use log_floor::{LogFloor, clear, stored_log_end};
@@ -94,7 +94,7 @@ pub use membership::{ChangeError, Members};
 pub use migration::{MigrationSource, ReleasedSlots};
 pub use open_replica::settings;
 pub use propose::{Batch, LatchId, ProposeError};
-pub use quotas::Quotas;
+pub use quotas::ReplicaQuotas;
 pub use read::follower::{ReadIndex, ReadIndexRequest};
 pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult};
 pub use read::{Follower, LeadershipProof, ReadIndexError, Reads};
@@ -104,7 +104,7 @@ pub use simulation_probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
 pub use snapshot::throttle::SnapshotThrottle;
-pub use status::Status;
+pub use status::ReplicaStatus;
 pub use watch::blocked_keys::WaitingTime;
 pub use watch::keyspace_events::{EntryEvents, KeyEventFeed};
 pub use watch::{ChangeNotifier, ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
@@ -169,12 +169,12 @@ pub struct Group {
     batcher: Batcher,
     inbound: Arc<Inbound>,
     snapshot_receiver: SnapshotReceiver,
-    status: Arc<Status>,
-    latches: Arc<Latches>,
+    status: Arc<ReplicaStatus>,
+    latches: Arc<ReplicaLatches>,
     reads: Arc<Reads>,
     members: Members,
-    quotas: Quotas,
-    snapshots: Snapshots,
+    quotas: ReplicaQuotas,
+    snapshots: ReplicaSnapshots,
     /// Guards the commit of this instance's snapshots. Closed when the replica stops.
     commit_guard: CommitGuard,
     tasks: Vec<AbortHandle>,
@@ -194,7 +194,7 @@ impl Group {
     }
 
     /// Returns the component that reports the state of the replica and of its group.
-    pub fn status(&self) -> &Status {
+    pub fn status(&self) -> &ReplicaStatus {
         &self.status
     }
 
@@ -204,7 +204,7 @@ impl Group {
     }
 
     /// Returns the component that makes writes wait for their keys.
-    pub fn latches(&self) -> &Latches {
+    pub fn latches(&self) -> &ReplicaLatches {
         &self.latches
     }
 
@@ -214,12 +214,12 @@ impl Group {
     }
 
     /// Returns the component that measures and frees memory.
-    pub fn quotas(&self) -> &Quotas {
+    pub fn quotas(&self) -> &ReplicaQuotas {
         &self.quotas
     }
 
     /// Returns the component that takes snapshots and purges the log.
-    pub fn snapshots(&self) -> &Snapshots {
+    pub fn snapshots(&self) -> &ReplicaSnapshots {
         &self.snapshots
     }
 
@@ -252,6 +252,10 @@ impl Group {
     }
 
     /// Handles a Raft message from a peer.
+    ///
+    /// # Errors
+    ///
+    /// If the message does not decode. No response is sent.
     pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         match service {
             wire::RECOVER => {
@@ -269,6 +273,18 @@ impl Group {
 
     /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged
     /// asynchronously.
+    ///
+    /// # Errors
+    ///
+    /// After [`ProposeError::Unknown`] the outcome is unknown: the batch may have been appended, and may
+    /// still be applied. After any other error the batch is not applied:
+    ///
+    /// - [`ProposeError::NotLeader`] if this replica does not lead the group.
+    /// - [`ProposeError::QueueFull`] if too many commands are waiting.
+    /// - [`ProposeError::TooLarge`] if the batch exceeds the size limit.
+    /// - [`ProposeError::Malformed`] if commands from a peer do not decode.
+    ///
+    /// A rejected command is not an error: the rejection is its reply.
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
         self.batcher.propose(batch).await
     }
@@ -323,7 +339,9 @@ impl Group {
 
     /// Stops the replica; its log and snapshots stay.
     pub async fn shutdown(&self) {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
         if let Err(error) = self.leadership.raft.shutdown().await {
             tracing::warn!(group = self.id, %error, "group did not stop cleanly");
         }

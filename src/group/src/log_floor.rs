@@ -46,13 +46,21 @@ impl From<EntryId> for LogFloor {
 
 /// Returns where this disk's copy of a group ends, considering both log and snapshot. Returns `None` if only
 /// a vote is stored.
+///
+/// # Errors
+///
+/// If the WAL has failed.
 pub fn stored_log_end(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<LogFloor>> {
-    let logged = deps.log.bounds(group)?.1.map(LogFloor::from);
+    let logged = deps.log.bounds(group)?.last.map(LogFloor::from);
     let covered = deps.snapshots.current(group).and_then(|snapshot| snapshot.metadata().last);
     Ok(logged.max(covered.map(|last| LogFloor { term: last.term, node: last.node, index: last.index })))
 }
 
 /// Frees the disk space of a closed replica, except for its vote.
+///
+/// # Errors
+///
+/// If the WAL or the snapshot store cannot be written. The replica may then be partly cleared.
 pub async fn clear(group: GroupId, deps: &GroupDeps) -> anyhow::Result<()> {
     Ok(recovery::clear(&deps.log, &deps.snapshots, group).await?)
 }

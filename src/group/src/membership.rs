@@ -23,7 +23,7 @@ use crate::limits::{
 use crate::propose::Batcher;
 use crate::read::{ReadIndexError, Reads};
 use crate::snapshot::transfer_pin::install_timeout;
-use crate::status::Status;
+use crate::status::ReplicaStatus;
 
 /// The reason why a membership change or leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,22 +63,35 @@ pub struct Members {
     pub(crate) leadership: Leadership,
     pub(crate) batcher: Batcher,
     pub(crate) election: Election,
-    pub(crate) status: Arc<Status>,
+    pub(crate) status: Arc<ReplicaStatus>,
     pub(crate) reads: Arc<Reads>,
 }
 
 impl Members {
     /// Sets the initial voters of a new group. Every bootstrap node may call this, since all write the same
     /// first log entry.
-    pub async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// [`ChangeError::Unknown`] if Raft has stopped, or rejects `voters` because this node is not among them.
+    /// A group that is already initialized is not an error.
+    pub async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let members: BTreeMap<NodeId, EmptyNode> = voters.iter().map(|&id| (id, EmptyNode {})).collect();
         match self.leadership.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(ChangeError::Unknown(error.to_string())),
         }
     }
 
     /// Adds a learner. Returns once it has caught up, however long that takes while it makes progress.
+    ///
+    /// # Errors
+    ///
+    /// - [`ChangeError::NotLeader`] if this node does not lead the group.
+    /// - [`ChangeError::Unresponsive`] if the node does not respond or stops catching up. If this call added
+    ///   the node, it has been removed again.
+    /// - [`ChangeError::InProgress`] if another membership change is in progress.
+    /// - [`ChangeError::Unknown`] if the change may have been applied. A retry completes it.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         let known = self.status.metrics().membership_config.nodes().any(|(&known, _)| known == node);
@@ -112,7 +125,8 @@ impl Members {
                 if matched >= round_end && now - round_began < HEALTHY_WITHIN {
                     return Ok(());
                 } else if matched >= round_end {
-                    (round_began, round_end) = (now, metrics.last_log_index);
+                    round_began = now;
+                    round_end = metrics.last_log_index;
                 }
             }
             let stream = self.status.catch_ups.outgoing.stream_to(node);
@@ -120,7 +134,8 @@ impl Members {
                 let install = stream
                     .filter(|stream| stream.is_installing())
                     .map(|stream| install_timeout(stream.chunks));
-                (received, stalls_at) = ((matched, stream), now + install.unwrap_or(LEARNER_STALLED_MAX));
+                received = (matched, stream);
+                stalls_at = now + install.unwrap_or(LEARNER_STALLED_MAX);
             }
             if now - responded_at > LEARNER_SILENT_MAX {
                 return Err(ChangeError::Unresponsive(format!(
@@ -136,7 +151,15 @@ impl Members {
         }
     }
 
-    /// Makes a learner a voter, if a majority of the voters, including the new one, is healthy.
+    /// Makes a learner a voter.
+    ///
+    /// # Errors
+    ///
+    /// - [`ChangeError::NotLeader`] if this node does not lead the group.
+    /// - [`ChangeError::NotAMember`] if `node` is not a member.
+    /// - [`ChangeError::WouldLoseQuorum`] unless a majority of the voters, including the new one, is healthy.
+    /// - [`ChangeError::InProgress`] if another membership change is in progress.
+    /// - [`ChangeError::Unknown`] if the change may have been applied. A retry completes it.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
         self.await_quorum(|| self.has_a_quorum_with(node)).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), false).await
@@ -163,6 +186,12 @@ impl Members {
     }
 
     /// Removes a voter from the group, and with it its replica.
+    ///
+    /// # Errors
+    ///
+    /// - The errors of [`Self::may_remove_voter`].
+    /// - [`ChangeError::InProgress`] if another membership change is in progress.
+    /// - [`ChangeError::Unknown`] if the change may have been applied. A retry completes it.
     pub async fn remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
         self.may_remove_voter(node).await?;
         let mut removed = BTreeSet::from([node]);
@@ -173,12 +202,22 @@ impl Members {
     }
 
     /// Demotes a voter to a learner.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::remove_voter`].
     pub async fn demote(&self, node: NodeId) -> Result<(), ChangeError> {
         self.may_remove_voter(node).await?;
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([node])), true).await
     }
 
     /// Removes a learner from the group.
+    ///
+    /// # Errors
+    ///
+    /// - The errors of [`Self::may_remove_learner`].
+    /// - [`ChangeError::InProgress`] if another membership change is in progress.
+    /// - [`ChangeError::Unknown`] if the change may have been applied. A retry completes it.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.may_remove_learner(node)?;
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node])), false).await
@@ -186,6 +225,11 @@ impl Members {
 
     /// Returns whether `node` was certainly not a member at some moment after the call: a quorum confirms
     /// this leader, and the node is in neither the committed nor the pending configuration.
+    ///
+    /// # Errors
+    ///
+    /// [`ChangeError::NotLeader`] if this node does not lead the group, and [`ChangeError::Unknown`] if no
+    /// quorum confirms it or Raft has stopped.
     pub async fn excludes(&self, node: NodeId) -> Result<bool, ChangeError> {
         self.reads.read_index(false).await.map_err(|error| match error {
             ReadIndexError::NotLeader(hint) => ChangeError::NotLeader(hint),
@@ -200,6 +244,11 @@ impl Members {
     }
 
     /// Checks that `node` is a learner of this group.
+    ///
+    /// # Errors
+    ///
+    /// [`ChangeError::NotLeader`] if this node does not lead the group, and [`ChangeError::NotAMember`] if
+    /// `node` is not a learner.
     pub fn may_remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         let metrics = self.status.metrics();
@@ -213,6 +262,12 @@ impl Members {
 
     /// Checks whether a voter can be removed. Both the current and the remaining voters need a healthy
     /// majority, or the group could stop during the change or after it.
+    ///
+    /// # Errors
+    ///
+    /// - [`ChangeError::NotLeader`] if this node does not lead the group.
+    /// - [`ChangeError::NotAMember`] if `node` is not a voter.
+    /// - [`ChangeError::WouldLoseQuorum`] if either majority is missing, or `node` is the last voter.
     pub async fn may_remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
         self.await_quorum(|| self.leaves_a_quorum_without(node)).await
     }
@@ -271,6 +326,15 @@ impl Members {
     ///
     /// The first half of the time is for the transferee to catch up, while this leader still serves writes.
     /// The deadline is extended by the round trips that the transfer needs.
+    ///
+    /// # Errors
+    ///
+    /// - [`ChangeError::NotLeader`] if this node does not lead the group.
+    /// - [`ChangeError::NotAMember`] if `node` is not a voter.
+    /// - [`ChangeError::Unresponsive`] or [`ChangeError::Lagging`] if `node` does not respond or has not
+    ///   caught up. The transfer has not started.
+    /// - [`ChangeError::TimedOut`] at the deadline, and [`ChangeError::Unknown`] if Raft has stopped. The
+    ///   transfer may still complete.
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         if !self.status.voters().contains(&node) {

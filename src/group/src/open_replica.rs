@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
 use crate::catch_up::CatchUps;
-use crate::compaction::Snapshots;
+use crate::compaction::ReplicaSnapshots;
 use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, LastLeader, OwnCampaigns};
-use crate::latch::Latches;
+use crate::latch::ReplicaLatches;
 use crate::leadership::recovery::Recovery;
 use crate::leadership::{Leadership, QuorumLoss};
 use crate::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
@@ -25,14 +25,14 @@ use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
 use crate::membership::Members;
 use crate::propose::Batcher;
-use crate::quotas::Quotas;
+use crate::quotas::ReplicaQuotas;
 use crate::read::Reads;
 use crate::replication::inbound::Inbound;
 use crate::replication::network;
 use crate::snapshot::receive::{Destination, SnapshotReceiver};
 use crate::snapshot::repair;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
-use crate::status::Status;
+use crate::status::ReplicaStatus;
 use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, ticker};
 
 impl Group {
@@ -131,7 +131,7 @@ impl Group {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
-        let leadership = Leadership::new(raft, (applied, progress), map, recovery, deps.transport.clone());
+        let leadership = Leadership::new(raft, applied, progress, map, recovery, deps.transport.clone());
         let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
         let election = Election {
             group: id,
@@ -153,7 +153,7 @@ impl Group {
             Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
         let tick = ticker::tick(leadership.clone(), batcher.clone());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
-        let status = Arc::new(Status {
+        let status = Arc::new(ReplicaStatus {
             id,
             node: deps.node,
             leadership: leadership.clone(),
@@ -163,7 +163,7 @@ impl Group {
             catch_ups: CatchUps::new(outgoing.clone(), batcher.throttle.clone()),
             keys_to_remove: keys_to_remove.clone(),
         });
-        let latches = Arc::new(Latches::new(leadership.clone(), batcher.clone()));
+        let latches = Arc::new(ReplicaLatches::new(leadership.clone(), batcher.clone()));
         let leader_lease = LeaderLease::new(deps.lease(), demand);
         let reads = Arc::new(Reads::new(
             status.clone(),
@@ -193,8 +193,8 @@ impl Group {
                 status: status.clone(),
                 reads: reads.clone(),
             },
-            quotas: Quotas::new(leadership.clone(), batcher.clone()),
-            snapshots: Snapshots {
+            quotas: ReplicaQuotas::new(leadership.clone(), batcher.clone()),
+            snapshots: ReplicaSnapshots {
                 id,
                 leadership: leadership.clone(),
                 log: deps.log.clone(),

@@ -10,14 +10,14 @@ use crate::leadership::Leadership;
 use crate::propose::{Batch, Batcher};
 
 /// Measures the memory of one replica, and frees it by eviction.
-pub struct Quotas {
+pub struct ReplicaQuotas {
     leadership: Leadership,
     batcher: Batcher,
     /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
     growth_base: AtomicU64,
 }
 
-impl Quotas {
+impl ReplicaQuotas {
     pub(crate) fn new(leadership: Leadership, batcher: Batcher) -> Self {
         Self { leadership, batcher, growth_base: AtomicU64::new(0) }
     }

@@ -6,7 +6,7 @@ use openraft::ServerState;
 use quorate_base::codec::Decoder;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::map::SlotSet;
-use quorate_wal::EntryId;
+use quorate_wal::{EntryId, LogBounds};
 use raft_store::types::Vote;
 use raft_store::{entry_id, messages};
 
@@ -91,7 +91,7 @@ impl Group {
     /// whole map. Between task polls, all state machine fields are from the same moment.
     pub fn probe(&self, digest: bool) -> GroupProbe {
         let metrics = self.status().metrics();
-        let (purged, last) = self.log.bounds(self.id).unwrap_or_default();
+        let LogBounds { purged, last } = self.log.bounds(self.id).unwrap_or_default();
         let map = self.map().read();
         let (epoch, slots) = map.owned();
         GroupProbe {

@@ -23,7 +23,7 @@ use crate::replication::inbound::Inbound;
 use crate::{GroupMetrics, metrics_of};
 
 /// Reports the state of a replica and of its group.
-pub struct Status {
+pub struct ReplicaStatus {
     pub(crate) id: GroupId,
     pub(crate) node: NodeId,
     pub(crate) leadership: Leadership,
@@ -34,7 +34,7 @@ pub struct Status {
     pub(crate) keys_to_remove: Vec<Key>,
 }
 
-impl Status {
+impl ReplicaStatus {
     /// Returns the voters of the newest configuration.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())

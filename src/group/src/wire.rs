@@ -122,6 +122,10 @@ pub fn encode(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 }
 
 /// Decodes an entire peer message body.
+///
+/// # Errors
+///
+/// The error of `read`, or [`DecodeError::Trailing`] if it leaves bytes unread.
 pub fn decode<T>(
     body: Bytes,
     read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,

@@ -129,7 +129,9 @@ mod tests {
         }
         assert_eq!(compute(|| 1).await, 1);
         compute_sliced(|| count_steps(2 * SLICE_STEPS)).await;
-        endless.iter().for_each(tokio::task::JoinHandle::abort);
+        for task in &endless {
+            task.abort();
+        }
         for end in ends {
             assert!(end.await.is_err());
         }

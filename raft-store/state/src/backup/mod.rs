@@ -117,7 +117,12 @@ impl BackupReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// If the data is corrupt.
+    /// Returns the next frame, or `None` if the bytes so far do not contain a complete one.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Magic`] if the data is not a backup of this format version. [`BackupError::Damaged`] if
+    /// a frame has an invalid header or checksum, is out of sequence, or follows the last frame.
     pub fn next_frame(&mut self) -> Result<Option<BackupFrame>, BackupError> {
         if self.number == 0 && self.offset == 0 {
             let len = self.buffer.len().min(MAGIC.len());

@@ -113,7 +113,8 @@ impl PageWriter {
             if position.slot() != before.slot() {
                 put_unchanged(records, before.slot(), &mut unchanged);
             }
-            (before, keys) = (position, keys + 1);
+            before = position;
+            keys += 1;
             let version = entry.record.stamp.version;
             if version <= known(position.slot()) {
                 unchanged.push(version);

@@ -6,7 +6,8 @@
 //! clones of a collection.
 //!
 //! ```text
-//! chunk     kind u8, bytes       a segment or a piece of one; the kind says whether the segment or the value ends
+//! chunk     kind u8, bytes       a segment or a piece of one; the kind says whether the segment or the
+//!                                value ends
 //! segment   [head] splice …      for a collection; only the first segment has a head
 //!           head bytes           for a string
 //! head      the content type; for a collection, that includes all of its state except the items of its lists

@@ -272,9 +272,8 @@ impl Dict {
     }
 
     fn find_hashed(&self, target: SortKey<'_>) -> SearchResult<'_> {
-        self.items.search((target.0, |item| hash(decode_item(item).0)), |item| {
-            sort_key(decode_item(item).0).cmp(&target)
-        })
+        let prefix_of = |item: &[u8]| hash(decode_item(item).0);
+        self.items.search(target.0, prefix_of, |item| sort_key(decode_item(item).0).cmp(&target))
     }
 
     fn find_all<'a>(&'a self, targets: &[SortKey<'a>]) -> Vec<SearchResult<'a>> {
@@ -291,7 +290,8 @@ impl Dict {
             let (name, _) = decode_item(item);
             (hash(name), name)
         });
-        (self.items, self.is_hashed) = (items.into_iter().collect(), true);
+        self.items = items.into_iter().collect();
+        self.is_hashed = true;
     }
 
     /// Returns whether the items from index `start` on are well-formed, unique and in order.
@@ -349,7 +349,8 @@ mod tests {
         fn dict_matches_btree_map_model(
             changes in proptest::collection::vec((any::<u8>(), proptest::option::of(0..70_usize)), 1..400)
         ) {
-            let (mut dict, mut model) = (Dict::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+            let mut dict = Dict::default();
+            let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
             for (name, len) in changes {
                 let name = vec![name; 1 + usize::from(name % 3)];
                 match len {

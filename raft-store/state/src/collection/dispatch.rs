@@ -381,7 +381,7 @@ impl CollectionCall {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.command.name.as_bytes());
         put_varint(out, self.arguments.len() as u64);
-        for argument in self.arguments.iter() {
+        for argument in &self.arguments {
             put_bytes(out, argument);
         }
     }

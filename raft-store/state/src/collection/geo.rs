@@ -228,8 +228,10 @@ impl GeoSearch<'_> {
             return;
         }
         if ranks.len() > CELL_SCAN_POINTS_MAX && depth < STEPS {
-            return (0..4)
-                .for_each(|quadrant| self.search_cell(first + quadrant * scores(depth + 1), depth + 1));
+            for quadrant in 0..4 {
+                self.search_cell(first + quadrant * scores(depth + 1), depth + 1);
+            }
+            return;
         }
         let set = self.set;
         for (score, member) in set.iter_from(ranks.start).take(ranks.len()) {
@@ -290,7 +292,8 @@ impl GeoQuery {
                         && !name.ends_with(b"_ro")
                         && (is_keyword(option, "store") || is_keyword(option, "storedist")) =>
                 {
-                    (query.is_stored, query.stores_distance) = (true, is_keyword(option, "storedist"));
+                    query.is_stored = true;
+                    query.stores_distance = is_keyword(option, "storedist");
                     after
                 }
                 _ if is_geosearch => query.parse_area_option(set, option, after)?,
@@ -329,7 +332,8 @@ impl GeoQuery {
         let is_box = self.shape.is_some() && !is_circle;
         match after {
             [member, after @ ..] if is_keyword(option, "frommember") && !is_from_position => {
-                (self.center, self.is_from_member) = (position_of(set, member)?, true);
+                self.center = position_of(set, member)?;
+                self.is_from_member = true;
                 Ok(after)
             }
             [longitude, latitude, after @ ..] if is_keyword(option, "fromlonlat") && !self.is_from_member => {

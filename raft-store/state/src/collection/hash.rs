@@ -104,11 +104,14 @@ pub(super) fn value_of(hash: &Hash, field: &[u8], budget: &mut ReplyBudget) -> C
 }
 
 fn hgetall(hash: &Hash, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::Map(hash.iter().map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?))
+    Ok(CollectionReply::Map(
+        hash.iter().map(|(field, value)| pair_reply(field, value, budget)).collect::<Result<_, _>>()?,
+    ))
 }
 
 fn pair_reply(
-    (field, value): NameAndValue<'_>,
+    field: &[u8],
+    value: &[u8],
     budget: &mut ReplyBudget,
 ) -> Result<(CollectionReply, CollectionReply), Rejection> {
     Ok((CollectionReply::copy(field, budget)?, CollectionReply::copy(value, budget)?))
@@ -146,7 +149,7 @@ fn hrandfield(hash: &Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> Com
     let sample = sampler.sample(hash.len(), count, budget)?.into_iter().filter_map(|at| hash.at(at));
     if with_values {
         return Ok(CollectionReply::Pairs(
-            sample.map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?,
+            sample.map(|(field, value)| pair_reply(field, value, budget)).collect::<Result<_, _>>()?,
         ));
     }
     CollectionReply::copy_all(sample.map(|(field, _)| field), budget).map(CollectionReply::List)

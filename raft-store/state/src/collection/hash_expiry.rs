@@ -93,16 +93,25 @@ fn hsetex_events(arguments: &[Bytes]) -> &'static [&'static str] {
     }
 }
 
+/// The arguments of a command that sets the expiry of fields.
+struct ExpiryArguments<'a> {
+    expiry: FieldExpiry,
+    /// The arguments between the expiry and the time.
+    others: &'a [Bytes],
+    now_ms: u64,
+}
+
 /// Splits off the expiry, which is the first argument, and the group time, which is in the last.
-fn expiry_and_time(arguments: &[Bytes]) -> Result<(FieldExpiry, &[Bytes], u64), Rejection> {
+fn expiry_and_time(arguments: &[Bytes]) -> Result<ExpiryArguments<'_>, Rejection> {
     let [expiry, others @ .., times] = arguments else { return Err(syntax_error()) };
     let ([now_ms, wall_ms], []) = times.as_chunks() else { return Err(syntax_error()) };
-    Ok((FieldExpiry::parse(expiry, u64::from_le_bytes(*wall_ms))?, others, u64::from_le_bytes(*now_ms)))
+    let expiry = FieldExpiry::parse(expiry, u64::from_le_bytes(*wall_ms))?;
+    Ok(ExpiryArguments { expiry, others, now_ms: u64::from_le_bytes(*now_ms) })
 }
 
 /// `hexpire ttl nx|xx|gt|lt|always field …`
 fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let (expiry, others, now_ms) = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others, now_ms } = expiry_and_time(arguments)?;
     let (condition, fields) = others.split_first().ok_or_else(syntax_error)?;
     let (new, done) = match expiry {
         FieldExpiry::AfterMs(ttl_ms) => (now_ms.saturating_add(ttl_ms), CHANGED),
@@ -133,7 +142,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
 
 /// `hgetex expiry field …`
 fn hgetex(hash: &mut Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    let (expiry, fields, now_ms) = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others: fields, now_ms } = expiry_and_time(arguments)?;
     get_and_expire(hash, fields, expiry, now_ms, budget)
 }
 
@@ -163,7 +172,7 @@ fn get_and_expire(
 
 /// `hsetex expiry fnx|fxx|always field value …`
 fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let (expiry, others, now_ms) = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others, now_ms } = expiry_and_time(arguments)?;
     let (condition, pairs) = others.split_first().ok_or_else(syntax_error)?;
     let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
     let is_allowed = match &condition[..] {
@@ -183,7 +192,7 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
 /// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is
 /// written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
 fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let (expiry, _, now_ms) = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, now_ms, .. } = expiry_and_time(arguments)?;
     let ttl_ms = if let FieldExpiry::AfterMs(ttl_ms) = expiry { ttl_ms } else { 0 };
     if let Some(earliest) = hash.next_deadline() {
         hash.shift_deadlines(now_ms.saturating_add(ttl_ms).wrapping_sub(earliest).cast_signed());

@@ -116,9 +116,10 @@ impl PagedList {
     ///
     /// `prefix_of` maps each item to a number that is non-decreasing along the list. Its results are cached,
     /// so every search of a list must pass the same function. `prefix` is its value for the target.
-    pub fn search(
+    pub(crate) fn search(
         &self,
-        (prefix, prefix_of): (u32, fn(&[u8]) -> u32),
+        prefix: u32,
+        prefix_of: fn(&[u8]) -> u32,
         order: impl Fn(&[u8]) -> Ordering,
     ) -> Result<(usize, &[u8]), usize> {
         self.search_pages(
@@ -186,7 +187,8 @@ impl PagedList {
             } else {
                 self.splice_page(position, remaining, added)
             };
-            (start, added) = (start + added.len(), &[]);
+            start += added.len();
+            added = &[];
         }
     }
 
@@ -247,7 +249,7 @@ impl PagedList {
         let after = &old[start + item_offset(&old[start..], removed)..];
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
-        for item in added.iter() {
+        for item in added {
             put_bytes(&mut bytes, item);
         }
         // Pushes at one end usually continue there, so split around the new items and leave the full page
@@ -521,9 +523,11 @@ fn split_into_pages(bytes: &[u8], max: usize) -> Vec<ItemPage> {
         let next = bytes.len() - rest.len();
         if next - start > max && count > 0 {
             pages.push(ItemPage::new(&bytes[start..end], count));
-            (start, count) = (end, 0);
+            start = end;
+            count = 0;
         }
-        (end, count) = (next, count + 1);
+        end = next;
+        count += 1;
     }
     if count > 0 {
         pages.push(ItemPage::new(&bytes[start..end], count));
@@ -662,7 +666,7 @@ mod tests {
             let prefix_of = |item: &[u8]| u32::from(item[0]) << 8 | u32::from(item[1]);
             for target in numbers.iter().copied().chain([0, 7, 999, u16::MAX]) {
                 let expected = numbers.iter().copied().collect::<Vec<_>>().binary_search(&target);
-                prop_assert_eq!(items.search((target.into(), prefix_of), |item| item.cmp(&target.to_be_bytes())).map(|(at, _)| at), expected);
+                prop_assert_eq!(items.search(target.into(), prefix_of, |item| item.cmp(&target.to_be_bytes())).map(|(at, _)| at), expected);
             }
         }
     }

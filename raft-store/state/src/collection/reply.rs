@@ -158,7 +158,7 @@ impl CollectionReply {
 fn put_all(out: &mut Vec<u8>, tag: u8, elements: &[CollectionReply]) {
     out.push(tag);
     put_varint(out, elements.len() as u64);
-    for element in elements.iter() {
+    for element in elements {
         element.put(out);
     }
 }

@@ -6,7 +6,8 @@ use quorate_base::key::Key;
 
 use super::string_edit::ValueEdit;
 use super::{
-    Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, content, put_content,
+    Access, CommandCodec, Condition, Content, Growth, Rejection, ReplicatedCommand, Reply, content,
+    put_content,
 };
 use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 
@@ -42,7 +43,7 @@ impl Append {
     }
 }
 
-impl CommandKind for Append {
+impl ReplicatedCommand for Append {
     const TAG: u8 = 6;
     const NAME: &str = "append";
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 
-use super::{Command, CommandCodec, CommandKind, Rejection, Reply, TxnId, decode_commands};
+use super::{Command, CommandCodec, Rejection, ReplicatedCommand, Reply, TxnId, decode_commands};
 use crate::map::TtlMap;
 
 /// Execute the command that a [staged value](super::Stage) encodes, as if it were at this position of the log
@@ -46,7 +46,7 @@ impl ApplyStaged {
     }
 }
 
-impl CommandKind for ApplyStaged {
+impl ReplicatedCommand for ApplyStaged {
     const TAG: u8 = 90;
     const NAME: &str = "apply_staged";
     const KEYED: bool = false;

@@ -537,7 +537,7 @@ pub(crate) fn lookup() -> impl Strategy<Value = Lookup> {
 /// Returns a batch of these commands.
 pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> CommandBatch {
     let mut packer = BatchBuilder::new();
-    for command in commands.iter() {
+    for command in commands {
         packer.push(command);
     }
     packer.finish(time_ms, wall_ms)

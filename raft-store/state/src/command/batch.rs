@@ -38,6 +38,11 @@ impl fmt::Display for CommandBatch {
 
 impl CommandBatch {
     /// Wraps bytes from the log or a peer. Validates the header, but not the commands.
+    ///
+    /// # Errors
+    ///
+    /// If the header is truncated, names an unknown format, or counts more commands than the bytes can
+    /// contain.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
         let Some(&format) = bytes.first().filter(|_| bytes.len() >= HEADER_BYTES) else {
             return Err(DecodeError::UnexpectedEnd { need: HEADER_BYTES, have: bytes.len() });
@@ -99,6 +104,10 @@ impl CommandBatch {
     }
 
     /// Decodes the tags of the commands, in the order of the commands.
+    ///
+    /// # Errors
+    ///
+    /// If the tags are truncated or malformed, or bytes remain after them.
     pub fn proposals(&self) -> Result<Vec<TaggedProposal>, DecodeError> {
         if self.0[0] & HAS_PROPOSALS == 0 {
             return Ok(Vec::new());
@@ -162,6 +171,10 @@ fn estimated_len(command: &Command) -> usize {
 }
 
 /// Decodes exactly `count` commands that [`encode_commands`] wrote; they share the buffer.
+///
+/// # Errors
+///
+/// If a command is truncated or malformed, or bytes remain after the last command.
 pub fn decode_commands(commands: Bytes, count: usize) -> Result<Vec<Command>, DecodeError> {
     Commands { input: Decoder::new(commands), remaining: count }.collect()
 }
@@ -191,6 +204,10 @@ impl BatchBuilder {
 
     /// Adds commands that [`encode_commands`] encoded on another node. They are copied as they are, but
     /// checked first: an entry that no replica can decode must never reach the log.
+    ///
+    /// # Errors
+    ///
+    /// As for [`decode_commands`]. Then none of the commands is added.
     pub fn push_received(&mut self, commands: &Bytes, count: u32) -> Result<(), DecodeError> {
         Commands { input: Decoder::new(commands.clone()), remaining: count as usize }
             .try_for_each(|c| c.map(drop))?;

@@ -5,7 +5,7 @@ use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{check_len, uncompressed_value};
-use super::{Access, CommandKind, Condition, Content, Delete, Expiry, Growth, Rejection, Reply, Set};
+use super::{Access, Condition, Content, Delete, Expiry, Growth, Rejection, ReplicatedCommand, Reply, Set};
 use crate::map::{KeyLocation, TtlMap};
 
 /// A bitwise operation.
@@ -36,7 +36,7 @@ pub struct BitOp {
     pub len_max: u64,
 }
 
-impl CommandKind for BitOp {
+impl ReplicatedCommand for BitOp {
     const TAG: u8 = 66;
     const NAME: &str = "bit_op";
 
@@ -82,13 +82,25 @@ impl CommandKind for BitOp {
             let value = uncompressed_value(found.as_ref())?;
             let pairs = result.iter_mut().zip(value.iter());
             match self.operator {
-                BitOperator::And => pairs.for_each(|(byte, other)| *byte &= other),
-                BitOperator::Or | BitOperator::Not => pairs.for_each(|(byte, other)| *byte |= other),
-                BitOperator::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+                BitOperator::And => {
+                    for (byte, other) in pairs {
+                        *byte &= other;
+                    }
+                }
+                BitOperator::Or | BitOperator::Not => {
+                    for (byte, other) in pairs {
+                        *byte |= other;
+                    }
+                }
+                BitOperator::Xor => {
+                    for (byte, other) in pairs {
+                        *byte ^= other;
+                    }
+                }
             }
         }
         if self.operator == BitOperator::Not {
-            for byte in result.iter_mut() {
+            for byte in &mut result {
                 *byte = !*byte;
             }
         }

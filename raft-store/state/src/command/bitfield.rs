@@ -7,7 +7,7 @@ use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply};
+use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply};
 use crate::collection::CollectionReply;
 use crate::map::{KeyLocation, TtlMap};
 
@@ -155,7 +155,7 @@ pub struct EditBitFields {
     pub len_max: u64,
 }
 
-impl CommandKind for EditBitFields {
+impl ReplicatedCommand for EditBitFields {
     const TAG: u8 = 65;
     const NAME: &str = "edit_bit_fields";
 

@@ -4,7 +4,9 @@
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 
-use super::{Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, key, put_key};
+use super::{
+    Access, CommandCodec, Condition, Content, Growth, Rejection, ReplicatedCommand, Reply, key, put_key,
+};
 use crate::collection::CollectionCall;
 use crate::map::{KeyLocation, RecordValue, TtlMap};
 
@@ -18,7 +20,7 @@ pub struct OnCollection {
     pub call: CollectionCall,
 }
 
-impl CommandKind for OnCollection {
+impl ReplicatedCommand for OnCollection {
     const TAG: u8 = 27;
     const NAME: &str = "on-collection";
 

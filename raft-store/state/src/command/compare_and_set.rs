@@ -7,7 +7,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
 
 use super::{
-    Access, CommandCodec, CommandKind, Condition, Delete, Growth, Rejection, Reply, Set, key, put_key,
+    Access, CommandCodec, Condition, Delete, Growth, Rejection, ReplicatedCommand, Reply, Set, key, put_key,
 };
 use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
@@ -56,7 +56,7 @@ pub struct CompareAndSet {
     pub set: Box<Set>,
 }
 
-impl CommandKind for CompareAndSet {
+impl ReplicatedCommand for CompareAndSet {
     const TAG: u8 = 110;
     const NAME: &str = "compare-and-set";
 
@@ -103,7 +103,7 @@ pub struct CompareAndDelete {
     pub key: Key,
 }
 
-impl CommandKind for CompareAndDelete {
+impl ReplicatedCommand for CompareAndDelete {
     const TAG: u8 = 111;
     const NAME: &str = "compare-and-delete";
 

@@ -156,6 +156,10 @@ pub fn put_content(out: &mut Vec<u8>, content: &Content) {
 }
 
 /// Decodes a content type.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an unknown tag or an invalid media type or collection.
 pub fn content(input: &mut Decoder) -> Result<Content, DecodeError> {
     match input.u8()? {
         COMPRESSED => {

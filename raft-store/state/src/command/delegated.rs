@@ -11,7 +11,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_value};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Command, CommandCodec, CommandKind, Prepare, ProposalId, ProposalTag, Rejection, Reply, Txn,
+    Command, CommandCodec, Prepare, ProposalId, ProposalTag, Rejection, ReplicatedCommand, Reply, Txn,
     put_reply_list,
 };
 use crate::map::TtlMap;
@@ -71,7 +71,7 @@ impl Command {
     }
 }
 
-impl CommandKind for Delegated {
+impl ReplicatedCommand for Delegated {
     const TAG: u8 = 76;
     const NAME: &str = "delegated";
     const KEYED: bool = false;

@@ -3,7 +3,7 @@
 use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Rejection, Reply};
+use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush};
 
 /// Remove a key. A missing key is not an error.
@@ -15,7 +15,7 @@ pub struct Delete {
     pub condition: Condition,
 }
 
-impl CommandKind for Delete {
+impl ReplicatedCommand for Delete {
     const TAG: u8 = 2;
     const NAME: &str = "delete";
 
@@ -52,13 +52,13 @@ pub struct Evict {
     pub victims: Vec<Victim>,
 }
 
-impl CommandKind for Evict {
+impl ReplicatedCommand for Evict {
     const TAG: u8 = 24;
     const NAME: &str = "evict";
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        for victim in self.victims.iter() {
+        for victim in &self.victims {
             map.evict(*victim);
         }
         Ok(Reply::Done)
@@ -83,7 +83,7 @@ impl Flush {
     }
 }
 
-impl CommandKind for Flush {
+impl ReplicatedCommand for Flush {
     const TAG: u8 = 33;
     const NAME: &str = "flush";
     const KEYED: bool = false;

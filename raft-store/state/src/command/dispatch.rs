@@ -24,8 +24,8 @@ pub enum Access {
     Both,
 }
 
-/// A kind of command.
-pub(super) trait CommandKind: CommandCodec {
+/// A kind of command that is replicated through the log and applied to the map.
+pub(super) trait ReplicatedCommand: CommandCodec {
     /// The first byte of an encoded command of this kind. Tags are persisted in logs and must never be
     /// reused.
     const TAG: u8;
@@ -101,7 +101,7 @@ macro_rules! commands {
 
         impl Command {
             /// The name of each kind of command in metrics, indexed by [`Command::kind_index`].
-            pub const NAMES: [&'static str; [$(KindIndex::$kind),*].len()] = [$(<$kind as CommandKind>::NAME),*];
+            pub const NAMES: [&'static str; [$(KindIndex::$kind),*].len()] = [$(<$kind as ReplicatedCommand>::NAME),*];
 
             /// Returns the index of the command's kind in [`Command::NAMES`].
             pub fn kind_index(&self) -> usize {
@@ -121,19 +121,19 @@ macro_rules! commands {
             /// Returns whether the command may be part of a transaction.
             pub fn can_be_nested(&self) -> bool {
                 match self {
-                    $(Self::$kind(_) => <$kind as CommandKind>::KEYED,)*
+                    $(Self::$kind(_) => <$kind as ReplicatedCommand>::KEYED,)*
                 }
             }
 
             fn keys_and_sources(&self) -> ([Option<(&Key, Access)>; 2], &[Key]) {
                 match self {
-                    $(Self::$kind(c) => (CommandKind::keys(c), CommandKind::sources(c)),)*
+                    $(Self::$kind(c) => (ReplicatedCommand::keys(c), ReplicatedCommand::sources(c)),)*
                 }
             }
 
             fn own_growth(&self) -> Growth {
                 match self {
-                    $(Self::$kind(c) => CommandKind::growth(c),)*
+                    $(Self::$kind(c) => ReplicatedCommand::growth(c),)*
                 }
             }
 
@@ -162,7 +162,7 @@ macro_rules! commands {
             pub fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $(Self::$kind(c) => {
-                        out.push(<$kind as CommandKind>::TAG);
+                        out.push(<$kind as ReplicatedCommand>::TAG);
                         c.put(out);
                     })*
                 }
@@ -170,7 +170,7 @@ macro_rules! commands {
 
             fn read_any(input: &mut Decoder, keyed: bool) -> Result<Self, DecodeError> {
                 match input.u8()? {
-                    $(tag if tag == <$kind as CommandKind>::TAG && (<$kind as CommandKind>::KEYED || !keyed) => {
+                    $(tag if tag == <$kind as ReplicatedCommand>::TAG && (<$kind as ReplicatedCommand>::KEYED || !keyed) => {
                         <$kind as CommandCodec>::read(input).map(Self::$kind)
                     })*
                     other => Err(DecodeError::Unknown { what: "command", value: other.into() }),

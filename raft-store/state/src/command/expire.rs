@@ -7,7 +7,7 @@
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply};
+use super::{Access, Condition, Expiry, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, TtlMap, TtlPolicies};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
@@ -23,7 +23,7 @@ pub struct Expire {
     pub only: ExpireCondition,
 }
 
-impl CommandKind for Expire {
+impl ReplicatedCommand for Expire {
     const TAG: u8 = 10;
     const NAME: &str = "expire";
 
@@ -57,7 +57,7 @@ pub struct ExpireAt {
     pub only: ExpireCondition,
 }
 
-impl CommandKind for ExpireAt {
+impl ReplicatedCommand for ExpireAt {
     const TAG: u8 = 41;
     const NAME: &str = "expire-at";
 
@@ -113,7 +113,7 @@ pub struct Persist {
     pub condition: Condition,
 }
 
-impl CommandKind for Persist {
+impl ReplicatedCommand for Persist {
     const TAG: u8 = 4;
     const NAME: &str = "persist";
 
@@ -139,7 +139,7 @@ pub struct Touch {
     pub condition: Condition,
 }
 
-impl CommandKind for Touch {
+impl ReplicatedCommand for Touch {
     const TAG: u8 = 3;
     const NAME: &str = "touch";
 
@@ -163,7 +163,7 @@ pub struct SetTtlPolicies {
     pub policies: TtlPolicies,
 }
 
-impl CommandKind for SetTtlPolicies {
+impl ReplicatedCommand for SetTtlPolicies {
     const TAG: u8 = 25;
     const NAME: &str = "set-ttl-policies";
     const KEYED: bool = false;

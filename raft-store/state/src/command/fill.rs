@@ -6,8 +6,8 @@ use quorate_base::key::Key;
 use quorate_base::mutant;
 
 use super::{
-    Access, Command, CommandCodec, CommandKind, Condition, Content, Delete, Expiry, Growth, LockValue,
-    Rejection, Reply, Set, Tags, Touch,
+    Access, Command, CommandCodec, Condition, Content, Delete, Expiry, Growth, LockValue, Rejection,
+    ReplicatedCommand, Reply, Set, Tags, Touch,
 };
 use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
@@ -55,7 +55,7 @@ impl Fill {
     }
 }
 
-impl CommandKind for Fill {
+impl ReplicatedCommand for Fill {
     const TAG: u8 = 122;
     const NAME: &str = "fill";
 
@@ -147,7 +147,7 @@ impl CommandCodec for RenewFillLease {
     }
 }
 
-impl CommandKind for RenewFillLease {
+impl ReplicatedCommand for RenewFillLease {
     const TAG: u8 = 123;
     const NAME: &str = "renew-fill-lease";
 

@@ -4,7 +4,7 @@
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 
-use super::{Access, CommandCodec, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Access, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
 
 /// Return the entry of a key ([`Reply::Found`]). Nothing changes.
@@ -23,7 +23,7 @@ impl Get {
     }
 }
 
-impl CommandKind for Get {
+impl ReplicatedCommand for Get {
     const TAG: u8 = 28;
     const NAME: &str = "get";
 

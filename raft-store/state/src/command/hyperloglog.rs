@@ -10,7 +10,7 @@ use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply};
+use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply};
 use crate::hyperloglog::{self, REGISTERS, Registers, index_and_rank, murmur_hash};
 use crate::map::{KeyLocation, TtlMap};
 
@@ -41,7 +41,7 @@ impl PfAdd {
     }
 }
 
-impl CommandKind for PfAdd {
+impl ReplicatedCommand for PfAdd {
     const TAG: u8 = 63;
     const NAME: &str = "pf_add";
 
@@ -84,7 +84,7 @@ pub struct PfMerge {
     pub len_max: u64,
 }
 
-impl CommandKind for PfMerge {
+impl ReplicatedCommand for PfMerge {
     const TAG: u8 = 64;
     const NAME: &str = "pf_merge";
 

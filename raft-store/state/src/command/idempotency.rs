@@ -9,7 +9,8 @@ use quorate_base::limits::{
 use quorate_base::mutant;
 
 use super::{
-    Branch, CommandCodec, CommandKind, Condition, Content, Expiry, Rejection, Reply, Set, put_reply, reply,
+    Branch, CommandCodec, Condition, Content, Expiry, Rejection, ReplicatedCommand, Reply, Set, put_reply,
+    reply,
 };
 use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
@@ -83,7 +84,7 @@ impl Idempotent {
     }
 }
 
-impl CommandKind for Idempotent {
+impl ReplicatedCommand for Idempotent {
     const TAG: u8 = 37;
     const NAME: &str = "idempotent";
     const KEYED: bool = false;

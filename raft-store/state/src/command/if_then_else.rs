@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 
 use super::work::TxnWork;
-use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
+use super::{Command, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
@@ -39,7 +39,7 @@ impl Branch {
     }
 }
 
-impl CommandKind for Branch {
+impl ReplicatedCommand for Branch {
     const TAG: u8 = 17;
     const NAME: &str = "branch";
     const KEYED: bool = false;

@@ -7,7 +7,7 @@ use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written};
+use super::{Access, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply, Written};
 use crate::decimal;
 use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
@@ -37,7 +37,7 @@ impl Incr {
     }
 }
 
-impl CommandKind for Incr {
+impl ReplicatedCommand for Incr {
     const TAG: u8 = 5;
     const NAME: &str = "incr";
 
@@ -77,7 +77,7 @@ pub struct IncrFloat {
     pub by: Bytes,
 }
 
-impl CommandKind for IncrFloat {
+impl ReplicatedCommand for IncrFloat {
     const TAG: u8 = 13;
     const NAME: &str = "incr_float";
 

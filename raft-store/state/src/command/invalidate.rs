@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply};
+use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::{SlotSet, TtlMap};
 
 /// Selects the keys to invalidate in a namespace.
@@ -44,7 +44,7 @@ pub struct Invalidate {
     pub invalidations: Vec<Invalidation>,
 }
 
-impl CommandKind for Invalidate {
+impl ReplicatedCommand for Invalidate {
     const TAG: u8 = 34;
     const NAME: &str = "invalidate";
     const KEYED: bool = false;
@@ -63,7 +63,7 @@ pub struct ImportInvalidations {
     pub invalidations: Vec<(Invalidation, u64)>,
 }
 
-impl CommandKind for ImportInvalidations {
+impl ReplicatedCommand for ImportInvalidations {
     const TAG: u8 = 35;
     const NAME: &str = "import-invalidations";
     const KEYED: bool = false;
@@ -85,7 +85,7 @@ pub struct PurgeInvalidations {
     pub epoch: u64,
 }
 
-impl CommandKind for PurgeInvalidations {
+impl ReplicatedCommand for PurgeInvalidations {
     const TAG: u8 = 36;
     const NAME: &str = "purge-invalidations";
     const KEYED: bool = false;

@@ -9,8 +9,8 @@ use quorate_base::limits::LOCK_VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Access, Command, CommandKind, Condition, Content, Delete, Expiry, Growth, Rejection, Reply, Set, Touch,
-    Written,
+    Access, Command, Condition, Content, Delete, Expiry, Growth, Rejection, ReplicatedCommand, Reply, Set,
+    Touch, Written,
 };
 use crate::map::{FoundRecord, KeyLocation, TtlMap};
 
@@ -61,7 +61,7 @@ pub struct AcquireLock {
     pub ttl_ms: u64,
 }
 
-impl CommandKind for AcquireLock {
+impl ReplicatedCommand for AcquireLock {
     const TAG: u8 = 120;
     const NAME: &str = "acquire-lock";
 
@@ -117,7 +117,7 @@ pub struct ReleaseLock {
     pub owner: String,
 }
 
-impl CommandKind for ReleaseLock {
+impl ReplicatedCommand for ReleaseLock {
     const TAG: u8 = 121;
     const NAME: &str = "release-lock";
 

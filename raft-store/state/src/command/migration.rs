@@ -9,7 +9,7 @@ use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
-use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
+use super::{CommandCodec, Growth, Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, release_slots};
 
 /// Stage keys of slots that the source group still owns. They are invisible until [`AcquireSlots`]. The
@@ -24,7 +24,7 @@ pub struct CopySlots {
     pub keys: Vec<CopiedKey>,
 }
 
-impl CommandKind for CopySlots {
+impl ReplicatedCommand for CopySlots {
     const TAG: u8 = 30;
     const NAME: &str = "copy-slots";
     const KEYED: bool = false;
@@ -69,7 +69,7 @@ pub struct ReleaseSlots {
     pub slots: SlotSet,
 }
 
-impl CommandKind for ReleaseSlots {
+impl ReplicatedCommand for ReleaseSlots {
     const TAG: u8 = 31;
     const NAME: &str = "release-slots";
     const KEYED: bool = false;
@@ -102,7 +102,7 @@ pub struct AcquireSlots {
     pub keys: Vec<CopiedKey>,
 }
 
-impl CommandKind for AcquireSlots {
+impl ReplicatedCommand for AcquireSlots {
     const TAG: u8 = 32;
     const NAME: &str = "acquire-slots";
     const KEYED: bool = false;
@@ -159,7 +159,7 @@ impl AssignSlots {
     pub const LAST: u64 = u64::MAX;
 }
 
-impl CommandKind for AssignSlots {
+impl ReplicatedCommand for AssignSlots {
     const TAG: u8 = 7;
     const NAME: &str = "assign";
     const KEYED: bool = false;
@@ -191,7 +191,7 @@ pub struct Import {
     pub keys: Vec<CopiedKey>,
 }
 
-impl CommandKind for Import {
+impl ReplicatedCommand for Import {
     const TAG: u8 = 38;
     const NAME: &str = "import";
     const KEYED: bool = false;

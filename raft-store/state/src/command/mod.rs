@@ -68,7 +68,7 @@ pub use content_type::{Content, content, put_content};
 pub use delegated::{Delegated, DelegatedResult};
 pub use delete::{Delete, Evict, Flush, Victim};
 pub use dispatch::Access;
-use dispatch::{CommandCodec, CommandKind, commands};
+use dispatch::{CommandCodec, ReplicatedCommand, commands};
 pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, SetTtlPolicies, Touch};
 pub use expiry_option::Expiry;
 pub(crate) use fill::fill_token;

@@ -8,7 +8,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 
 use super::{
-    Access, Command, CommandCodec, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key,
+    Access, Command, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply, key,
     put_key,
 };
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply};
@@ -99,7 +99,7 @@ impl MoveElement {
     }
 }
 
-impl CommandKind for MoveElement {
+impl ReplicatedCommand for MoveElement {
     const TAG: u8 = 29;
     const NAME: &str = "move-element";
 

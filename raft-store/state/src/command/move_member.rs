@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 
 use super::{
-    Access, Command, CommandCodec, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key,
+    Access, Command, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply, key,
     put_key,
 };
 use crate::collection::{Collection, CollectionCall, CollectionCommand, CollectionKind, CollectionReply};
@@ -40,7 +40,7 @@ impl MoveMember {
     }
 }
 
-impl CommandKind for MoveMember {
+impl ReplicatedCommand for MoveMember {
     const TAG: u8 = 62;
     const NAME: &str = "move-member";
 

@@ -3,7 +3,7 @@
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Rejection, Reply};
+use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Take a new version from the group's counter, and return it as [`Reply::Length`]. No key changes.
@@ -16,7 +16,7 @@ pub struct NextVersion {
     pub key: Key,
 }
 
-impl CommandKind for NextVersion {
+impl ReplicatedCommand for NextVersion {
     const TAG: u8 = 72;
     const NAME: &str = "next-version";
 

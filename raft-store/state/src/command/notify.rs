@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Rejection, Reply};
+use super::{Access, Rejection, ReplicatedCommand, Reply};
 use crate::map::{EventClass, TtlMap};
 
 /// Names the keyspace events of a key. The enclosing [`Txn`](super::Txn) emits them in place of the events of
@@ -18,7 +18,7 @@ pub struct Notify {
     pub events: Vec<(EventClass, Cow<'static, str>)>,
 }
 
-impl CommandKind for Notify {
+impl ReplicatedCommand for Notify {
     const TAG: u8 = 74;
     const NAME: &str = "notify";
 

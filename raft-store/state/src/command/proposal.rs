@@ -9,7 +9,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_base::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply};
+use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::TtlMap;
 
 /// One run of a node's process.
@@ -141,19 +141,18 @@ pub(super) fn proposals(
 
 /// Settle the outcome of a proposal whose reply was lost.
 ///
-/// | Reply | Meaning |
-/// |---|---|
-/// | [`Reply::Recovered`] | The proposal was applied, with these replies |
-/// | `Reply::Decided(false)` | It was not applied, and from now on it never will be |
-/// | [`Rejection::Locked`] | It is in the same log entry as this command, or in a transaction that has not finished. Query again |
-/// | [`Rejection::Missing`] | Its record has expired, so the outcome is unknown |
+/// - [`Reply::Recovered`]: the proposal was applied, with these replies.
+/// - `Reply::Decided(false)`: it was not applied, and from now on it never will be.
+/// - [`Rejection::Locked`]: it is in the same log entry as this command, or in a transaction that has not
+///   finished. Query again.
+/// - [`Rejection::Missing`]: its record has expired, so the outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recover {
     /// The proposal whose outcome is unknown.
     pub id: ProposalId,
 }
 
-impl CommandKind for Recover {
+impl ReplicatedCommand for Recover {
     const TAG: u8 = 75;
     const NAME: &str = "recover";
     const KEYED: bool = false;

@@ -3,7 +3,7 @@
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
 
-use super::{Access, CommandCodec, CommandKind, Condition, Growth, OnCollection, Rejection, Reply};
+use super::{Access, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply};
 use crate::collection::{CollectionReply, NO_GROUP};
 use crate::map::{KeyLocation, TtlMap};
 
@@ -48,16 +48,16 @@ fn with_names(rejection: Rejection, stream: &OnCollection) -> Rejection {
     }
 }
 
-impl CommandKind for ReadGroup {
+impl ReplicatedCommand for ReadGroup {
     const TAG: u8 = 61;
     const NAME: &str = "read-group";
 
     fn growth(&self) -> Growth {
-        self.streams.iter().map(CommandKind::growth).fold(Growth::None, Growth::max)
+        self.streams.iter().map(ReplicatedCommand::growth).fold(Growth::None, Growth::max)
     }
 
     fn bytes(&self) -> usize {
-        self.streams.iter().map(CommandKind::bytes).sum()
+        self.streams.iter().map(ReplicatedCommand::bytes).sum()
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
@@ -77,7 +77,7 @@ impl CommandKind for ReadGroup {
 impl CommandCodec for ReadGroup {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.streams.len() as u64);
-        for stream in self.streams.iter() {
+        for stream in &self.streams {
             stream.put(out);
         }
     }

@@ -4,7 +4,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written};
+use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply, Written};
 use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
 /// Move a value to another key, with its content, deadline and creation time. It replaces the value of that
@@ -21,7 +21,7 @@ pub struct Rename {
     pub if_absent: bool,
 }
 
-impl CommandKind for Rename {
+impl ReplicatedCommand for Rename {
     const TAG: u8 = 14;
     const NAME: &str = "rename";
 
@@ -84,7 +84,7 @@ impl Copy {
     }
 }
 
-impl CommandKind for Copy {
+impl ReplicatedCommand for Copy {
     const TAG: u8 = 15;
     const NAME: &str = "copy";
 

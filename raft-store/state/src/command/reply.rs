@@ -89,15 +89,16 @@ impl Reply {
 
     /// Converts the times in the reply to the clock of another group, which is ahead by `by_ms`.
     pub fn shifted(self, by_ms: i64) -> Self {
-        let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add_signed(by_ms);
+        let shift = |time_ms: u64| time_ms.saturating_add_signed(by_ms);
         match self {
             Self::Written(mut written) => {
-                written.deadline.iter_mut().for_each(shift);
+                written.deadline = written.deadline.map(shift);
                 Self::Written(written)
             }
             Self::Found(Some(mut entry)) => {
-                entry.deadline.iter_mut().for_each(shift);
-                [&mut entry.created_ms, &mut entry.modified_ms].into_iter().for_each(shift);
+                entry.deadline = entry.deadline.map(shift);
+                entry.created_ms = shift(entry.created_ms);
+                entry.modified_ms = shift(entry.modified_ms);
                 if let super::Content::Collection(collection) = &mut entry.content {
                     collection.shift_field_deadlines(by_ms);
                     crate::collection::CollectionReply::shift_encoded(&mut entry.value, by_ms);
@@ -175,6 +176,10 @@ pub(crate) fn put_reply_list(out: &mut Vec<u8>, time_ms: u64, replies: &[Reply])
 }
 
 /// Decodes the replies to a command batch.
+///
+/// # Errors
+///
+/// If the input is truncated, or [`reply()`] rejects one of the replies.
 pub fn replies(input: &mut Decoder) -> Result<Replies, DecodeError> {
     let time_ms = input.u64()?;
     let replies = (0..input.count()?).map(|_| reply(input)).collect::<Result<_, _>>()?;
@@ -237,6 +242,10 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
 }
 
 /// Reads one reply; a value in it shares the input's buffer.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an unknown tag or an invalid field.
 pub fn reply(input: &mut Decoder) -> Result<Reply, DecodeError> {
     match input.u8()? {
         MANY => all(input).map(Reply::Many),
@@ -247,7 +256,7 @@ pub fn reply(input: &mut Decoder) -> Result<Reply, DecodeError> {
 
 fn put_all(out: &mut Vec<u8>, replies: &[Reply]) {
     put_varint(out, replies.len() as u64);
-    for reply in replies.iter() {
+    for reply in replies {
         put_reply(out, reply);
     }
 }

@@ -6,8 +6,8 @@ use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::{
-    Access, Command, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, TxnId,
-    content, key, put_content, put_key,
+    Access, Command, CommandCodec, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply,
+    TxnId, content, key, put_content, put_key,
 };
 use crate::chunk::Value;
 use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
@@ -85,7 +85,7 @@ impl Command {
     }
 }
 
-impl CommandKind for Set {
+impl ReplicatedCommand for Set {
     const TAG: u8 = 1;
     const NAME: &str = "set";
 

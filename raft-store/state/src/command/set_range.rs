@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};
-use super::{Access, CommandCodec, CommandKind, Condition, Growth, Rejection, Reply};
+use super::{Access, CommandCodec, Condition, Growth, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Overwrite bytes starting at `offset`. A value that is too short is padded with zeros, and a missing key
@@ -31,7 +31,7 @@ impl SetRange {
     pub const AT_END: u64 = u64::MAX;
 }
 
-impl CommandKind for SetRange {
+impl ReplicatedCommand for SetRange {
     const TAG: u8 = 11;
     const NAME: &str = "set_range";
 
@@ -89,7 +89,7 @@ pub struct SetBit {
     pub len_max: u64,
 }
 
-impl CommandKind for SetBit {
+impl ReplicatedCommand for SetBit {
     const TAG: u8 = 12;
     const NAME: &str = "set_bit";
 

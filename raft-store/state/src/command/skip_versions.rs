@@ -3,7 +3,7 @@
 use quorate_base::mutant;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply};
+use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::TtlMap;
 
 /// After a skip, the version counter resumes at a multiple of this. Thousands of skips still fit into an
@@ -30,7 +30,7 @@ impl SkipVersions {
     }
 }
 
-impl CommandKind for SkipVersions {
+impl ReplicatedCommand for SkipVersions {
     const TAG: u8 = 39;
     const NAME: &str = "skip-versions";
     const KEYED: bool = false;

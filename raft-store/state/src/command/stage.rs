@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::{Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
-use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
+use super::{CommandCodec, Growth, Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::TtlMap;
 
 /// Add a [chunk](crate::chunk) to a staged value. The value is invisible until a [`Set`](super::Set), or an
@@ -73,7 +73,7 @@ impl Stage {
     }
 }
 
-impl CommandKind for Stage {
+impl ReplicatedCommand for Stage {
     const TAG: u8 = 60;
     const NAME: &str = "stage";
     const KEYED: bool = false;

@@ -5,7 +5,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::MEMBER_WORK_BYTES;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply};
+use super::{Access, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply};
 use crate::collection::{
     Collection, CollectionKind, CollectionReply, Combination, Members, SetOperation, zrange_ranks,
 };
@@ -126,7 +126,7 @@ impl Store {
     }
 }
 
-impl CommandKind for Store {
+impl ReplicatedCommand for Store {
     const TAG: u8 = 67;
     const NAME: &str = "store";
 

@@ -20,6 +20,11 @@ pub struct InvalidTags;
 
 impl Tags {
     /// Validates, sorts and deduplicates tags.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTags`] if a tag is empty or longer than 255 bytes, or if all tags, with one length byte each,
+    /// exceed [`TAGS_BYTES_MAX`].
     pub fn of<T: AsRef<[u8]>>(tags: impl IntoIterator<Item = T>) -> Result<Self, InvalidTags> {
         let tags: std::collections::BTreeSet<Vec<u8>> =
             tags.into_iter().map(|tag| tag.as_ref().to_vec()).collect();

@@ -10,7 +10,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::WORK_BYTES_MAX;
 
 use super::work::TxnWork;
-use super::{Command, CommandCodec, CommandKind, Condition, Growth, Prepare, Rejection, Reply, TxnId};
+use super::{Command, CommandCodec, Condition, Growth, Prepare, Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
@@ -99,7 +99,7 @@ impl Command {
     }
 }
 
-impl CommandKind for Txn {
+impl ReplicatedCommand for Txn {
     const TAG: u8 = 18;
     const NAME: &str = "txn";
     const KEYED: bool = false;

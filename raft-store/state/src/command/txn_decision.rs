@@ -2,23 +2,22 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply, TxnId};
+use super::{Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::TtlMap;
 
 /// Query the state of a transaction in this group.
 ///
-/// | Reply | Meaning |
-/// |---|---|
-/// | [`Reply::Done`] | It is prepared here, so its outcome depends on the other participants. [`Abort`] fails from now on |
-/// | `Reply::Decided(true)` | It has committed |
-/// | `Reply::Decided(false)` | It is not prepared here, and from now on it never will be |
+/// - [`Reply::Done`]: it is prepared here, so its outcome depends on the other participants. [`Abort`] fails
+///   from now on.
+/// - `Reply::Decided(true)`: it has committed.
+/// - `Reply::Decided(false)`: it is not prepared here, and from now on it never will be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolve {
     /// The transaction ID.
     pub id: TxnId,
 }
 
-impl CommandKind for Resolve {
+impl ReplicatedCommand for Resolve {
     const TAG: u8 = 22;
     const NAME: &str = "resolve";
     const KEYED: bool = false;
@@ -31,17 +30,16 @@ impl CommandKind for Resolve {
 /// Abort a transaction of which all participants may have prepared. Only its coordinator may send this, and
 /// only if it has not reported a commit.
 ///
-/// | Reply | Meaning |
-/// |---|---|
-/// | `Reply::Decided(false)` | It is aborted. No [`Resolve`] has found it prepared here, so no resolver can commit it |
-/// | [`Reply::Done`] | Nothing has changed, and the transaction may have committed |
+/// - `Reply::Decided(false)`: it is aborted. No [`Resolve`] has found it prepared here, so no resolver can
+///   commit it.
+/// - [`Reply::Done`]: nothing has changed, and the transaction may have committed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abort {
     /// The transaction ID.
     pub id: TxnId,
 }
 
-impl CommandKind for Abort {
+impl ReplicatedCommand for Abort {
     const TAG: u8 = 124;
     const NAME: &str = "abort";
     const KEYED: bool = false;
@@ -62,7 +60,7 @@ pub struct Forget {
     pub ids: Vec<TxnId>,
 }
 
-impl CommandKind for Forget {
+impl ReplicatedCommand for Forget {
     const TAG: u8 = 23;
     const NAME: &str = "forget";
     const KEYED: bool = false;

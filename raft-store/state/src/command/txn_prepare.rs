@@ -7,7 +7,7 @@ use quorate_base::limits::ENTRY_BUDGET_BYTES;
 use quorate_base::mutant;
 use serde::{Deserialize, Serialize};
 
-use super::{CommandCodec, CommandKind, Forget, Rejection, Reply, Txn};
+use super::{CommandCodec, Forget, Rejection, ReplicatedCommand, Reply, Txn};
 use crate::map::{Intents, TtlMap};
 use crate::reply_budget::ReplyBudget;
 
@@ -83,7 +83,7 @@ impl Prepare {
     }
 }
 
-impl CommandKind for Prepare {
+impl ReplicatedCommand for Prepare {
     const TAG: u8 = 19;
     const NAME: &str = "prepare";
     const KEYED: bool = false;
@@ -139,7 +139,7 @@ pub fn is_cleanup(commands: &Bytes) -> bool {
     matches!(commands.first(), Some(&(Finish::TAG | Forget::TAG)))
 }
 
-impl CommandKind for Finish {
+impl ReplicatedCommand for Finish {
     const TAG: u8 = 20;
     const NAME: &str = "finish";
     const KEYED: bool = false;

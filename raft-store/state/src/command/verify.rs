@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply};
+use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::TtlMap;
 
 /// Start a consistency check. The map does not change; its owner freezes it after the entry. The reply is
@@ -13,7 +13,7 @@ pub struct Verify {
     pub id: u64,
 }
 
-impl CommandKind for Verify {
+impl ReplicatedCommand for Verify {
     const TAG: u8 = 40;
     const NAME: &str = "verify";
     const KEYED: bool = false;

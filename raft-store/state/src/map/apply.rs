@@ -92,13 +92,20 @@ impl TtlMap {
     /// Applies one command batch: advances group time, applies the commands in order, and removes some
     /// expired keys.
     ///
-    /// A batch that does not decode indicates a bug or corruption. None of it is applied.
+    /// # Errors
+    ///
+    /// If the batch does not decode, which indicates a bug or corruption. Then none of it is applied. A
+    /// rejected command is not an error: the rejection is its reply.
     pub fn apply(&mut self, entry: &CommandBatch) -> Result<Replies, DecodeError> {
         self.apply_observed(entry, |_| ())
     }
 
     /// Does the same as [`Self::apply`]. Calls `observe` with each command and its position before it is
     /// applied, and with `None` after the last one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::apply`]. Then `observe` is not called.
     pub fn apply_observed(
         &mut self,
         entry: &CommandBatch,

@@ -124,10 +124,10 @@ impl ExpiryIndex {
         after: Option<u64>,
     ) {
         if before != after {
-            for deadline in before {
+            if let Some(deadline) = before {
                 self.remove(ExpiryItem::new(deadline, slot, hash));
             }
-            for deadline in after {
+            if let Some(deadline) = after {
                 self.insert(ExpiryItem::new(deadline, slot, hash));
             }
         }

@@ -126,7 +126,7 @@ impl InvalidationTable {
             known.push(SlotInvalidations { slots: slots.clone(), namespaces: BTreeMap::new() });
             known.len() - 1
         });
-        for (invalidation, version) in all.iter() {
+        for (invalidation, version) in all {
             known[index].add(invalidation, *version);
         }
     }

@@ -146,8 +146,12 @@ pub struct MapStats {
     pub evicted_total: u64,
 }
 
-/// The location of an entry whose deadline changed, with the old and new deadlines.
-pub(super) type DeadlineChange<'a> = (KeyLocation<'a>, Option<u64>, Option<u64>);
+/// A change of an entry's deadline, which the expiry index does not reflect yet.
+pub(super) struct DeadlineChange<'a> {
+    pub(super) at: KeyLocation<'a>,
+    pub(super) before: Option<u64>,
+    pub(super) after: Option<u64>,
+}
 
 impl Keyspace {
     pub(super) fn new(header: MapHeader, slots: Slots, expiry_index: ExpiryIndex) -> Self {
@@ -378,7 +382,7 @@ impl Keyspace {
     /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it
     /// changed. Neither dirty keys nor the change feed record these writes.
     pub(super) fn write_slots<'a>(&mut self, write: impl FnOnce(&mut Slots) -> Vec<Vec<DeadlineChange<'a>>>) {
-        for (at, before, after) in write(&mut self.slots).into_iter().flatten() {
+        for DeadlineChange { at, before, after } in write(&mut self.slots).into_iter().flatten() {
             self.expiry_index.change(at, before, after);
         }
     }
@@ -478,7 +482,9 @@ impl Keyspace {
             let items = tables
                 .iter()
                 .flat_map(|(slot, table)| table.iter().filter_map(|found| found.expiry_item(*slot)));
-            items.for_each(|item: ExpiryItem| self.expiry_index.remove(item));
+            for item in items {
+                self.expiry_index.remove(item);
+            }
         }
         if tables.iter().any(|(_, table)| table.usage().has_field_deadlines()) {
             self.field_index.discard(slots);

@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Each part keeps its fields private, and takes the other parts that an operation needs as arguments. Reads
-//! go through the read-only [`KeyView`] and [`MigrationSource`].
+//! go through the read-only [`KeyView`] and [`StoredEntries`].
 
 mod active_expiry;
 mod apply;
@@ -81,7 +81,7 @@ pub use leaf::FoundRecord;
 pub(crate) use leaf::Leaf;
 pub use lookup::KeyView;
 pub(crate) use migration::source::release_slots;
-pub use migration::source::{DirtyKeys, MigrationSource};
+pub use migration::source::{DirtyKeys, StoredEntries};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
 use quorate_base::key::Key;
@@ -91,12 +91,13 @@ pub use replay::ReplayEntry;
 pub use revision::Revision;
 pub use scan::{KeyPage, Position, ScanRequest, SlotSpan, slot_spans};
 pub(crate) use sessions::Sessions;
-pub use slot_set::{SlotSet, put_slot_set, slot_set};
+pub(crate) use slot_set::slot_set;
+pub use slot_set::{SlotSet, put_slot_set};
 pub(crate) use slot_tree::SlotTable;
 pub(crate) use slots::Slots;
 pub(crate) use staged::StagedValues;
 pub use ttl_policy::{JITTER_PERCENT_MAX, TtlPolicies, TtlPolicy};
-pub use txn::scratch::DryRun;
+pub use txn::scratch::{DryRun, KeyPresence};
 pub(crate) use txn::{Intents, put_txns, txns};
 pub use txn::{OverdueTxn, Transactions};
 pub use usage::Usage;
@@ -236,8 +237,8 @@ impl TtlMap {
     }
 
     /// Returns a view for copying slots to another group.
-    pub fn migration_source(&self) -> MigrationSource<'_> {
-        MigrationSource::new(self.keyspace.slots())
+    pub fn migration_source(&self) -> StoredEntries<'_> {
+        StoredEntries::new(self.keyspace.slots())
     }
 
     /// Returns the tracker of keys that change during a slot migration.

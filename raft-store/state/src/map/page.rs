@@ -312,7 +312,7 @@ impl PageBuilder {
         if self.directory.is_empty() {
             self.first = hash;
         }
-        for part in parts.iter() {
+        for part in parts {
             self.bytes.extend_from_slice(part);
         }
         let end = (self.bytes.len() - HEAD_BYTES_MAX) as u16;

@@ -90,6 +90,10 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
 }
 
 /// Decodes a value selector that [`put_part`] encoded.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an unknown selector or an invalid collection call.
 pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
     Ok(match input.u8()? {
         0 => ValuePart::Full,
@@ -170,7 +174,8 @@ impl Entry {
     #[inline]
     pub fn decompressed(mut self) -> Result<Self, DecodeError> {
         if let Content::Compressed(inner) = self.content {
-            (self.value, self.content) = (decompress(&self.value)?.into(), *inner);
+            self.value = decompress(&self.value)?.into();
+            self.content = *inner;
         }
         Ok(self)
     }
@@ -225,6 +230,10 @@ pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 }
 
 /// Reads an entry; its value shares the input's buffer.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an invalid flag, length or content type.
 pub fn entry(input: &mut Decoder) -> Result<Entry, DecodeError> {
     let version = input.u64()?;
     let deadline = input.option(Decoder::u64)?;
@@ -248,6 +257,10 @@ pub fn put_lookup(out: &mut Vec<u8>, lookup: &Lookup) {
 }
 
 /// Reads the result of a look-up.
+///
+/// # Errors
+///
+/// If the input is truncated, or has an unknown result code or an invalid entry.
 pub fn lookup(input: &mut Decoder) -> Result<Lookup, DecodeError> {
     Ok(match input.u8()? {
         0 => Lookup::Hit(entry(input)?),

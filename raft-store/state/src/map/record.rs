@@ -11,8 +11,9 @@
 //! modified        varint  ms since created, if bit 3 is set; never 0
 //! deadline        varint  ms since modified (modulo 2⁶⁴), if bit 2 is set
 //! field deadline  varint  the earliest one of a hash, if bits 7 and 0 are set
-//! media type      length u8 and bytes, only for content 3. If the value has tags, the length is 0, and then follow
-//!                 its real content u8, with a media type if that is 3, and the tags: length varint and bytes
+//! media type      length u8 and bytes, only for content 3. If the value has tags, the length is 0,
+//!                 followed by its real content u8, a media type if that is 3, and the tags: length varint
+//!                 and bytes
 //! value length    varint
 //! value           as many bytes; in a page only if they are at most INLINE_VALUE_BYTES_MAX
 //! ```

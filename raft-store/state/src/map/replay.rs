@@ -189,7 +189,9 @@ fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec
             let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock: false };
             let old = store(&mut slots, &mut record, at, &stamp, content, value);
             let before = old.and_then(|old| old.deadline);
-            deadline_changes.extend((before != deadline).then_some((at, before, deadline)));
+            if before != deadline {
+                deadline_changes.push(DeadlineChange { at, before, after: deadline });
+            }
         }
     }
     (slots, deadline_changes)

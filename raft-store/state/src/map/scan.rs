@@ -23,7 +23,11 @@ use crate::key_hash::hash_of;
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);
 
-/// Decodes spans, and rejects slots that are out of range: `#[serde(deserialize_with = "slot_spans")]`.
+/// Decodes spans: `#[serde(deserialize_with = "slot_spans")]`.
+///
+/// # Errors
+///
+/// If the input is not a list of spans, or a slot is not below [`SLOTS`].
 pub fn slot_spans<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SlotSpan>, D::Error> {
     let spans = Vec::<SlotSpan>::deserialize(deserializer)?;
     if spans.iter().any(|&(first, last)| first >= SLOTS || last >= SLOTS) {

@@ -147,7 +147,7 @@ pub fn put_slot_set(out: &mut Vec<u8>, slots: &SlotSet) {
 }
 
 /// Reads a slot set.
-pub fn slot_set(input: &mut Decoder) -> Result<SlotSet, DecodeError> {
+pub(crate) fn slot_set(input: &mut Decoder) -> Result<SlotSet, DecodeError> {
     let mut bitmap = input.take(WORDS * size_of::<u64>())?;
     Ok(SlotSet(Arc::new(std::array::from_fn(|_| bitmap.get_u64_le()))))
 }

@@ -104,7 +104,7 @@ impl Slots {
         let size = entry.summary(bytes);
         self.totals.usage.add(namespace, size);
         let old = self.table_cell(slot).as_mut().and_then(|table| Arc::make_mut(table).put(entry, bytes));
-        for old in old {
+        if let Some(old) = old {
             self.totals.usage.remove(namespace, old);
         }
         old
@@ -116,11 +116,11 @@ impl Slots {
         let table = Arc::make_mut(self.table_cell(slot).as_mut()?);
         let old = table.remove(hash, key);
         let is_empty = table.key_count() == 0;
-        for old in old {
+        if let Some(old) = old {
             self.totals.usage.remove(key.namespace, old);
         }
         if is_empty {
-            drop(self.take(slot));
+            self.take(slot);
         }
         old
     }

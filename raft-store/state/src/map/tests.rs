@@ -84,11 +84,11 @@ proptest! {
     #[test]
     fn snapshot_plus_log_tail_equals_full_log(before in entries(), after in entries()) {
         let mut map = TtlMap::owning_all();
-        for entry in before.iter() { drop(map.apply(entry).unwrap()); }
+        for entry in before.iter() { map.apply(entry).unwrap(); }
         let frozen = map.freeze();
         let digest = map.digest();
         let early: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
-        for entry in after.iter() { drop(map.apply(entry).unwrap()); }
+        for entry in after.iter() { map.apply(entry).unwrap(); }
         prop_assert_eq!(frozen.clone().digest(), digest);
         prop_assert!(ChunkWriter::new(frozen.clone()).eq(early), "a snapshot shows the moment of the freeze");
         for mut other in [TtlMap::from_frozen(frozen.clone()), restored(&TtlMap::from_frozen(frozen))] {
@@ -208,7 +208,8 @@ fn large_expiry_backlog_clears_within_320_entries() {
     while pending > 0 {
         let removed = expiry_budget(pending, 0);
         assert!(removed <= EXPIRED_REMOVED_PER_ENTRY + EXPIRED_PENDING_REMOVED_MAX);
-        (pending, entries) = (pending.saturating_sub(removed), entries + 1);
+        pending = pending.saturating_sub(removed);
+        entries += 1;
     }
     assert!(entries <= 320, "{entries} entries");
 }

@@ -11,8 +11,11 @@ use super::{SlotTable, TtlMap, UsageByNamespace, usage, used_slots};
 use crate::key_hash::hash_of;
 
 impl TtlMap {
-    /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first
-    /// violation.
+    /// Checks that the tables, expiry index, usage totals and header are consistent.
+    ///
+    /// # Errors
+    ///
+    /// A description of the first violated invariant.
     pub fn validate(&self) -> Result<(), &'static str> {
         // Scanning all slots is the slowest part of validation, so collect the tables once.
         let tables: Vec<_> = self.keyspace.slots().tables().collect();
@@ -25,7 +28,7 @@ impl TtlMap {
         let stamps = || entries().map(|(_, found)| found.record.stamp);
         let bytes: u64 = tables.iter().map(|(_, table)| table.bytes() + SLOT_OVERHEAD_BYTES).sum();
         let mut usage = UsageByNamespace::default();
-        for (_, table) in tables.iter() {
+        for (_, table) in &tables {
             usage.add_all(table.usage());
         }
         let mut expiry_items: Vec<ExpiryItem> = entries()

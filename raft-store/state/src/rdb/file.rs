@@ -171,7 +171,8 @@ impl RdbReader {
                 Ok(item) => {
                     let read = self.rest.split_to(self.rest.len() - input.remaining());
                     self.offset += read.len() as u64;
-                    (self.checksum, self.retry_at_bytes) = (update_checksum(self.checksum, &read), 0);
+                    self.checksum = update_checksum(self.checksum, &read);
+                    self.retry_at_bytes = 0;
                     if item.is_some() {
                         return Ok(item);
                     }

@@ -120,14 +120,14 @@ impl RdbValue {
     /// Returns whether a payload decodes to more than [`RESTORE_EXPANSION_MAX`] times its size, and to more
     /// than `bytes`. The work is limited to the larger of the two.
     pub fn expands_beyond(dump: &Bytes, bytes: usize) -> bool {
-        let Ok((value_type, is_valkey, mut input)) = open_payload(dump) else { return false };
+        let Ok(OpenPayload { value_type, is_valkey, mut input }) = open_payload(dump) else { return false };
         let stored_max = bytes.max(dump.len() * RESTORE_EXPANSION_MAX);
         let budget = &mut DecodeBudget { decompressed: 0, stored: 0, stored_max };
         matches!(Self::read_within(value_type, is_valkey, &mut input, budget), Err(DecodeError::TooLarge(_)))
     }
 
     fn load_within(dump: &Bytes, expansion_max: usize) -> Result<Self, DumpError> {
-        let (value_type, is_valkey, mut input) = open_payload(dump)?;
+        let OpenPayload { value_type, is_valkey, mut input } = open_payload(dump)?;
         let value = Self::read(value_type, is_valkey, &mut input, expansion_max)?;
         input.finish()?;
         Ok(value)
@@ -237,8 +237,16 @@ impl RdbValue {
     }
 }
 
-/// Returns the type code of a payload, whether Valkey 9 wrote it, and a decoder for its value.
-fn open_payload(dump: &Bytes) -> Result<(u8, bool, Decoder), DumpError> {
+/// A payload whose footer is verified and whose type is supported.
+struct OpenPayload {
+    value_type: u8,
+    /// Whether Valkey 9 wrote the payload.
+    is_valkey: bool,
+    /// A decoder for the value.
+    input: Decoder,
+}
+
+fn open_payload(dump: &Bytes) -> Result<OpenPayload, DumpError> {
     let mut input = verify_footer(dump)?;
     let is_valkey = dump[input.remaining()..].starts_with(&VALKEY_VERSION.to_le_bytes());
     let mut value_type = input.u8()?;
@@ -248,7 +256,7 @@ fn open_payload(dump: &Bytes) -> Result<(u8, bool, Decoder), DumpError> {
     }
     match unsupported::skip_value(value_type, &mut input)? {
         Some(type_name) => Err(DumpError::Unsupported(type_name)),
-        None => Ok((value_type, is_valkey, input)),
+        None => Ok(OpenPayload { value_type, is_valkey, input }),
     }
 }
 

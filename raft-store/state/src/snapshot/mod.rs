@@ -80,7 +80,8 @@ impl ChunkWriter {
                     entry.put_value(chunk);
                 }
                 _ => {
-                    (self.leaf, self.next) = (self.leaves.next(), 0);
+                    self.leaf = self.leaves.next();
+                    self.next = 0;
                     if self.leaf.is_none() {
                         return;
                     }

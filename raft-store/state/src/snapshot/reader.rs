@@ -96,7 +96,8 @@ fn split_into_tasks<E: From<DecodeError>>(
         } else {
             tasks.push(ReadTask { chunks: start..next, span: Span { after, through } });
         }
-        (start, after) = (next, Some(through));
+        start = next;
+        after = Some(through);
     }
     tasks.push(ReadTask { chunks: start..chunks.end, span: Span { after, through: SLOTS - 1 } });
     Ok(tasks)

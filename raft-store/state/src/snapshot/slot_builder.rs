@@ -24,8 +24,16 @@ pub(super) struct Span {
 #[derive(Debug, Default)]
 struct RecordSequence {
     count: u64,
-    last: Option<(Slot, KeyHash, NamespaceId)>,
+    last: Option<RecordPosition>,
     last_key: Vec<u8>,
+}
+
+/// Records are ordered by these fields, in this order, and then by their user keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RecordPosition {
+    slot: Slot,
+    hash: KeyHash,
+    namespace: NamespaceId,
 }
 
 impl RecordSequence {
@@ -33,7 +41,7 @@ impl RecordSequence {
         let slot = slot_of(record.key.user_key);
         let hash = hash_of(record.key);
         let stamp = record.stamp;
-        let sort_key = Some((slot, hash, record.key.namespace));
+        let sort_key = Some(RecordPosition { slot, hash, namespace: record.key.namespace });
         let rules = [
             (
                 self.last < sort_key || self.last == sort_key && *self.last_key < *record.key.user_key,
@@ -241,7 +249,7 @@ impl<'a> SlotRangeLoader<'a> {
         if let Err(InvalidSnapshot::Value { error, .. } | InvalidSnapshot::Structure(error)) = pushed {
             return Err(error);
         }
-        Ok(self.records.sequence.last.is_some_and(|(slot, ..)| slot > self.records.span.through))
+        Ok(self.records.sequence.last.is_some_and(|last| last.slot > self.records.span.through))
     }
 
     /// Returns the tables, and the entries with a deadline in order of slot and hash.

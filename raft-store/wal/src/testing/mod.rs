@@ -88,7 +88,9 @@ impl FaultyDisk {
         let state = self.0.lock();
         let files = state.map_linked_files(|content| content.crash(rng));
         let names = if rng.below(2) == 0 { &state.names } else { &state.durable_names };
-        let (names, durable_names, capacity) = (names.clone(), names.clone(), state.capacity);
+        let durable_names = names.clone();
+        let names = names.clone();
+        let capacity = state.capacity;
         Self(Arc::new(Mutex::new(State { files, names, durable_names, capacity, ..State::default() })))
     }
 

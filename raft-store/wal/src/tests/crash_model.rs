@@ -65,7 +65,7 @@ fn bypassing<'a>(waiting: &[&'a LogChange]) -> Vec<&'a LogChange> {
 
 fn state_after(known: &Model, changes: &[&LogChange], group: GroupId) -> Option<ModelGroup> {
     let mut state = known.clone();
-    for change in changes.iter() {
+    for change in changes {
         state.apply(change);
     }
     state.0.get(&group).cloned()

@@ -246,7 +246,7 @@ async fn callers_wait_until_space_is_free() {
         let mut receiver = append(&log, index);
         index += 1;
         // Once a vote queued after the append is durable, the append has either been written or stalled.
-        while log.bounds(1).unwrap().1.is_none_or(|last| last.index + 1 < index) {
+        while log.bounds(1).unwrap().last.is_none_or(|last| last.index + 1 < index) {
             tokio::task::yield_now().await;
         }
         log.save_vote(2, vec![1].into()).await.unwrap();

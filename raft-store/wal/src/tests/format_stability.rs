@@ -61,8 +61,8 @@ fn read(dir: &Path) {
         votes,
         [Some((&b"vote of group 0"[..]).into()), None, Some((&b"vote of group 2"[..]).into()), None]
     );
-    assert_eq!(log.bounds(1).unwrap(), (Some(id(9, 2)), Some(id(14, 3))));
-    assert_eq!(log.bounds(3).unwrap(), (Some(id(100, 7)), Some(id(100, 7))));
+    assert_eq!(log.bounds(1).unwrap(), crate::LogBounds { purged: Some(id(9, 2)), last: Some(id(14, 3)) });
+    assert_eq!(log.bounds(3).unwrap(), crate::LogBounds { purged: Some(id(100, 7)), last: Some(id(100, 7)) });
     assert_eq!([0, 1].map(|group| log.committed(group).unwrap()), [None, Some(id(12, 2))]);
 }
 

@@ -32,7 +32,7 @@ async fn append(log: &SharedLog, group: GroupId, index: u64, len: usize) {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |result| sender.send(result).unwrap());
     log.append(group, vec![entry(index, len)], done).await.unwrap();
-    let (_, last) = log.bounds(group).unwrap();
+    let last = log.bounds(group).unwrap().last;
     assert_eq!(last, Some(id(index, 1)), "readable before it is durable");
     receiver.await.unwrap().unwrap();
 }

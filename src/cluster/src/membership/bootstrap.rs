@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::{NodeId, blocking, task};
@@ -102,7 +102,7 @@ impl Bootstrap {
                         anyhow::bail!("the cluster at {seed} refuses this node: {why}")
                     }
                     Ok(ProbeResponse::Fresh(other)) => self.record_fresh(&mut fresh, other)?,
-                    Err(error) => Some(error),
+                    Err(error) => Some(error.to_string()),
                 };
                 missing.extend(obstacle.map(|why| format!("{seed} ({why})")));
             }
@@ -170,12 +170,13 @@ impl Bootstrap {
         }
     }
 
-    async fn probe(&self, seed: &str) -> std::result::Result<ProbeResponse, String> {
+    async fn probe(&self, seed: &str) -> anyhow::Result<ProbeResponse> {
         let request = rpc::json(&self.applicant());
         let response = self.storage.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await;
-        let response = response
-            .map_err(|(CallError::NotSent(why) | CallError::Lost(why) | CallError::Refused(why))| why)?;
-        rpc::from_json(&response).map_err(|error| error.to_string())
+        let response = response.map_err(
+            |(CallError::NotSent(why) | CallError::Lost(why) | CallError::Refused(why))| anyhow!(why),
+        )?;
+        Ok(rpc::from_json(&response)?)
     }
 
     async fn bootstrap_if_complete(
@@ -332,7 +333,7 @@ impl Bootstrap {
         if replica.status().is_pristine().await
             && let Err(error) = replica.members().initialize(&voters).await
         {
-            tracing::error!(group = replica.id(), error, "group not initialized");
+            tracing::error!(group = replica.id(), error = error.to_string(), "group not initialized");
         }
         tokio::time::sleep(delay * (rank + 1) as u32).await;
         if replica.status().is_empty()
@@ -463,7 +464,7 @@ impl Bootstrap {
         let membership = self.storage.identity.lock().identity.cluster.clone();
         let result = match membership {
             Some(cluster) => {
-                for bootstrap in cluster.bootstrap.iter() {
+                if let Some(bootstrap) = &cluster.bootstrap {
                     self.announce_bootstrap(bootstrap);
                 }
                 Ok(())
@@ -482,6 +483,11 @@ impl Bootstrap {
     }
 
     /// Bootstraps a cluster on an operator's request. Returns `false` if this node already belongs to one.
+    ///
+    /// # Errors
+    /// `conflict`, not applied, if a peer is unreachable, belongs to a cluster or is bootstrapping another
+    /// one, or two nodes have the same id. The outcome is unknown for `timeout` (the cluster is still being
+    /// formed) and `internal` (the bootstrap failed midway).
     pub async fn init(self: &Arc<Self>, peers: Vec<String>) -> Result<bool> {
         if self.storage.cluster_id().is_some() {
             return Ok(false);

@@ -29,6 +29,11 @@ use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 impl Migration {
     /// Starts adding groups and migrating a share of the slots to each. The rebalancer then adds none, until
     /// it is told to.
+    ///
+    /// # Errors
+    /// `invalid-value` if `count` is 0 or too large, or `operation-running` if a slot migration is in
+    /// progress. Neither is applied. Also fails if the meta group cannot record the operation, possibly with
+    /// an unknown outcome. Later failures are recorded in the operation.
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
@@ -168,7 +173,7 @@ impl Migration {
             let initialized = async {
                 let replica = self.storage.replicas.open(group).await?;
                 if replica.status().is_pristine().await {
-                    replica.members().initialize(&alone).await.map_err(|error| anyhow::anyhow!("{error}"))?;
+                    replica.members().initialize(&alone).await?;
                     tracing::info!(group, "group created");
                 }
                 anyhow::Ok(())
@@ -181,6 +186,11 @@ impl Migration {
 
     /// Starts removing a group. Its slots migrate to the remaining groups. The rebalancer then adds none,
     /// until it is told to.
+    ///
+    /// # Errors
+    /// `unknown-group`, `conflict` if no other group owns slots, or `operation-running` if a slot migration
+    /// is in progress. None of these is applied. Also fails if the meta group cannot record the operation,
+    /// possibly with an unknown outcome. Later failures are recorded in the operation.
     pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&group) {
@@ -205,6 +215,11 @@ impl Migration {
 
     /// Starts migrating all slots to the group that has the most, and removing the other groups. Each key
     /// moves at most once. Whether the rebalancer adds groups later does not change.
+    ///
+    /// # Errors
+    /// `conflict` if more nodes than the replication factor are not drained, or `operation-running` if a slot
+    /// migration is in progress. Neither is applied. Also fails if the meta group cannot record the
+    /// operation, possibly with an unknown outcome. Later failures are recorded in the operation.
     pub async fn merge_groups(self: &Arc<Self>) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         let nodes = metadata.nodes.keys().filter(|node| !metadata.drained.contains(node)).count();

@@ -338,7 +338,8 @@ impl LastLeader {
     /// Records the replica's vote. Votes must be recorded in the order in which they were cast.
     pub(crate) fn record_vote(&mut self, vote: Vote, now: Instant) {
         if vote != self.vote {
-            (self.vote, self.since) = (vote, now);
+            self.vote = vote;
+            self.since = now;
         }
         if vote.committed && vote.leader_id.node_id != self.node {
             self.followed = Some(vote.leader_id);

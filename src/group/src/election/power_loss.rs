@@ -5,11 +5,12 @@
 //! recovered (Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3). It polls all voters
 //! repeatedly:
 //!
-//! | Responses | Consequence |
-//! |---|---|
-//! | A leader has committed a synced entry since the request | All earlier entries are durable on a majority, so the replica has recovered |
-//! | All voters respond, and too few of them may vote | It votes for the longest of their logs, which preserves every surviving entry |
-//! | A majority is recovering, and the rest is silent for [`RECOVERY_WAIT_MAX`] | It votes for the longest log among the respondents |
+//! - A leader has committed a synced entry since the request: all earlier entries are durable on a majority,
+//!   so the replica has recovered.
+//! - All voters respond, and too few of them may vote: the replica votes for the longest of their logs, which
+//!   preserves every surviving entry.
+//! - A majority is recovering, and the rest is silent for [`RECOVERY_WAIT_MAX`]: the replica votes for the
+//!   longest log among the respondents.
 //!
 //! Votes are always synced, so terms need no recovery. Committed entries can be lost only if a majority is
 //! recovering. Its votes carry a flag, and the leader that they elect first skips versions, so that none is

@@ -44,7 +44,7 @@ pub(super) enum QueueState {
 
 /// The access statistics of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Usage {
+pub(super) struct AccessStats {
     pub(super) state: QueueState,
     pub(super) reads: u8,
     /// The number of changes to the group since the key entered its current S3-FIFO queue.
@@ -103,7 +103,9 @@ impl FrequencyTable {
         let mut packed = CellFields::of(before);
         if packed.state == QueueState::Evicted {
             // The key was written again after its eviction, and is now read.
-            (packed.state, packed.reads, packed.queued) = (QueueState::Main, 0, time);
+            packed.state = QueueState::Main;
+            packed.reads = 0;
+            packed.queued = time;
         }
         if packed.reads < 3 || packed.reads < READS_MAX && should_increment(before ^ now, packed.reads) {
             packed.reads += 1;
@@ -114,13 +116,13 @@ impl FrequencyTable {
         }
     }
 
-    pub(super) fn usage(&self, position: Position, now: u64) -> Option<Usage> {
+    pub(super) fn usage(&self, position: Position, now: u64) -> Option<AccessStats> {
         let (bucket, tag) = self.bucket(position);
         let found =
             bucket.iter().map(|cell| cell.load(Ordering::Relaxed)).find(|bits| has_tag(*bits, tag))?;
         let CellFields { state, reads, queued, used, .. } = CellFields::of(found);
         let changes = |then: u32| u64::from(since(then, self.time(now))) << self.unit_bits;
-        Some(Usage { state, reads, queued_for: changes(queued), unused_for: changes(used) })
+        Some(AccessStats { state, reads, queued_for: changes(queued), unused_for: changes(used) })
     }
 
     pub(super) fn put(&self, position: Position, state: QueueState, reads: u8, now: u64) {
@@ -191,10 +193,18 @@ fn empty_chunk() -> BucketChunk {
 
 const EMPTY: u64 = 0;
 
-/// The replacement priority of a cell: the greatest is replaced first.
-fn coldness(cell: &AtomicU64, time: u32) -> (bool, bool, u32) {
+/// The replacement priority of a cell: the greatest is replaced first. The fields are compared in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Coldness {
+    is_empty: bool,
+    is_evicted: bool,
+    /// The time since the key was evicted, or else since it was last used.
+    age: u32,
+}
+
+fn coldness(cell: &AtomicU64, time: u32) -> Coldness {
     match cell.load(Ordering::Relaxed) {
-        EMPTY => (true, true, 0),
+        EMPTY => Coldness { is_empty: true, is_evicted: true, age: 0 },
         bits => CellFields::of(bits).coldness(time),
     }
 }
@@ -221,9 +231,10 @@ impl CellFields {
         Self { tag: (bits >> 48) as u16, state, reads, queued: time_at(TIME_BITS), used: time_at(0) }
     }
 
-    fn coldness(self, time: u32) -> (bool, bool, u32) {
-        let is_gone = self.state == QueueState::Evicted;
-        (false, is_gone, since(if is_gone { self.queued } else { self.used }, time))
+    fn coldness(self, time: u32) -> Coldness {
+        let is_evicted = self.state == QueueState::Evicted;
+        let age = since(if is_evicted { self.queued } else { self.used }, time);
+        Coldness { is_empty: false, is_evicted, age }
     }
 
     /// Merges two replicas' cells for one key. The most recently entered S3-FIFO queue wins.
@@ -284,7 +295,7 @@ mod tests {
     fn records_read_counts_and_times() {
         let frequency = FrequencyTable::for_keys(1000);
         let keys: Vec<_> = (0..1000).map(|slot| Position::within(slot, 7)).collect();
-        for key in keys.iter() {
+        for key in &keys {
             frequency.touch(*key, 10);
         }
         for _ in 0..2 {
@@ -294,7 +305,7 @@ mod tests {
         let known = keys.iter().filter(|key| frequency.usage(**key, 30).is_some()).count();
         assert!(known > 950, "{known}");
         let usage =
-            |state, reads, queued_for, unused_for| Some(Usage { state, reads, queued_for, unused_for });
+            |state, reads, queued_for, unused_for| Some(AccessStats { state, reads, queued_for, unused_for });
         assert_eq!(frequency.usage(keys[3], 30), usage(QueueState::New, 3, 20, 15));
         assert_eq!(frequency.usage(keys[4], 30), usage(QueueState::Main, 1, 10, 20));
     }

@@ -165,7 +165,7 @@ impl IdleReads {
                 // The report does not list which keys were read, so all keys count as read.
                 None => {
                     let mut namespaces = self.namespaces.write();
-                    for reads in namespaces.get_mut(&namespace) {
+                    if let Some(reads) = namespaces.get_mut(&namespace) {
                         reads.since_ms = now_ms;
                     }
                 }

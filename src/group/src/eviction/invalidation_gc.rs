@@ -133,7 +133,7 @@ mod tests {
 
     fn packed_at(time_ms: u64, commands: &[Command]) -> CommandBatch {
         let mut packer = BatchBuilder::new();
-        for command in commands.iter() {
+        for command in commands {
             packer.push(command);
         }
         packer.finish(time_ms, 1)

@@ -11,14 +11,14 @@ use quorate_state::command::Victim;
 use quorate_state::map::EvictionCandidate;
 
 use super::Excess;
-use super::frequency::{FrequencyTable, QueueState, Usage};
+use super::frequency::{AccessStats, FrequencyTable, QueueState};
 use crate::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
 
 /// A sampled key that may be evicted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     resident: EvictionCandidate,
-    usage: Usage,
+    usage: AccessStats,
 }
 
 /// The state of the group when victims are selected.
@@ -35,10 +35,10 @@ impl Candidate {
     pub(super) fn of(resident: EvictionCandidate, now: EvictionContext<'_>) -> Option<Self> {
         let Victim { position, version } = resident.victim;
         let written_for = now.version.saturating_sub(version);
-        let with = |state| Usage { state, reads: 0, queued_for: written_for, unused_for: written_for };
+        let with = |state| AccessStats { state, reads: 0, queued_for: written_for, unused_for: written_for };
         let usage = match now.frequency.usage(position, now.version) {
             None => with(QueueState::New),
-            Some(Usage { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
+            Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
                 if queued_for <= EVICTION_LOST_AFTER {
                     return None;
                 }
@@ -46,10 +46,10 @@ impl Candidate {
             }
             // The key was written again after its eviction. If that was soon after, promote it (an S3-FIFO
             // ghost hit).
-            Some(Usage { state: QueueState::Evicted, queued_for, .. }) => {
+            Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) => {
                 with(if queued_for - written_for <= now.keys { QueueState::Main } else { QueueState::New })
             }
-            Some(known) => Usage {
+            Some(known) => AccessStats {
                 queued_for: known.queued_for.min(written_for),
                 unused_for: known.unused_for.min(written_for),
                 ..known
@@ -63,7 +63,7 @@ impl Candidate {
         let written_for = now.version.saturating_sub(resident.victim.version);
         let queued_for = written_for;
         let unused_for = written_for;
-        Self { resident, usage: Usage { state: QueueState::New, reads: 0, queued_for, unused_for } }
+        Self { resident, usage: AccessStats { state: QueueState::New, reads: 0, queued_for, unused_for } }
     }
 }
 
@@ -103,7 +103,7 @@ fn in_order(
     let gone =
         candidates.into_iter().take(EVICTED_PER_ENTRY_MAX).take_while(|one| excess.subtract(&one.resident));
     let victims: Vec<Victim> = gone.map(|one| one.resident.victim).collect();
-    for victim in victims.iter() {
+    for victim in &victims {
         now.frequency.put(victim.position, QueueState::Evicted, 0, now.version);
     }
     victims

@@ -50,7 +50,7 @@ impl Cache {
 
     fn apply(&mut self, commands: &[Command]) {
         let mut packer = BatchBuilder::new();
-        for command in commands.iter() {
+        for command in commands {
             packer.push(command);
         }
         self.time_ms += 1;

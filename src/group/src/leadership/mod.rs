@@ -58,7 +58,8 @@ pub(crate) struct Leadership {
 impl Leadership {
     pub(crate) fn new(
         raft: Raft,
-        (applied, progress): (Arc<AppliedState>, Progress),
+        applied: Arc<AppliedState>,
+        progress: Progress,
         map: SharedMap,
         recovery: Arc<Recovery>,
         transport: Transport,

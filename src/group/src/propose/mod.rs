@@ -1,7 +1,7 @@
 //! The proposal batcher: packs queued commands into Raft entries.
 //!
-//! The number of entries in flight is limited, so the batches of all nodes accumulate while those are
-//! replicated.
+//! The number of entries in flight is limited. While those entries are replicated, the batches from all nodes
+//! accumulate in the queue and then share the next entry.
 //!
 //! After [`ProposeError::Unknown`] a proposal may have been appended; after any other error it was not. A
 //! batch is never proposed twice.
@@ -300,8 +300,9 @@ impl Batcher {
             return Err(ProposeError::QueueFull);
         };
         if batch.is_round {
-            // The round may lock the same keys again. A write that counted on their release would be rejected
-            // by every round, and never get a place in their queues.
+            // This round of cross-group writes may lock the keys that the queued `Finish` commands release. A
+            // write that assumed that those keys are free would be rejected in every round, and would never
+            // join the latch queues of the keys.
             self.cleanup.finishing().clear();
         }
         let finished = batch.is_cleanup().then(|| finished_by(&batch));
@@ -482,7 +483,7 @@ impl BatchWorker {
 
     async fn propose(&mut self, leader: LeaderId, first: Proposal, pass: GatePass) {
         let proposals = self.take_for_entry(first);
-        // Clean-up that has found no carrier must not cost the next write a round trip.
+        // Clean-up that shares its entry with no other batch must not cost the next write a round trip.
         let has_writes = proposals.iter().any(|proposal| !proposal.batch.is_cleanup());
         // The excess does not reflect the evictions in flight yet, and each of them removes half of it.
         let may_evict = self.evictions.clone().try_acquire_owned().ok();
@@ -558,9 +559,9 @@ impl BatchWorker {
                 break;
             }
         }
-        // A command that follows a large reply in its entry is rejected and retried by its caller. An
-        // acknowledged write has no caller any more, so it goes first. It overtakes only writes that are
-        // still concurrent with it.
+        // A command that follows a large reply in its entry is rejected, and its caller retries it. An
+        // asynchronously acknowledged write has no caller left to retry it, so it goes first in the entry.
+        // This preserves the order that clients observe, because it overtakes only concurrent writes.
         taken.sort_by_key(|proposal| !proposal.ticket.is_acknowledged());
         taken
     }

@@ -37,13 +37,13 @@ use raft_store::types::{LeaderId, TypeConfig};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use crate::latch::Latches;
+use crate::latch::ReplicaLatches;
 use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
 use crate::limits::{QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
 use crate::snapshot::throttle::SnapshotThrottle;
-use crate::status::Status;
+use crate::status::ReplicaStatus;
 use crate::{Raft, wire};
 
 /// The reason why no read index could be obtained. Nothing was read.
@@ -79,8 +79,8 @@ pub struct Reads {
     node: NodeId,
     leadership: Leadership,
     batcher: Batcher,
-    status: Arc<Status>,
-    latches: Arc<Latches>,
+    status: Arc<ReplicaStatus>,
+    latches: Arc<ReplicaLatches>,
     /// The reads that wait for a round to begin, by whether a lease is sufficient for them.
     rounds: Batches<bool, ReadIndexResult>,
     leader_lease: LeaderLease,
@@ -100,9 +100,9 @@ pub struct Reads {
 
 impl Reads {
     pub(crate) fn new(
-        status: Arc<Status>,
+        status: Arc<ReplicaStatus>,
         batcher: Batcher,
-        latches: Arc<Latches>,
+        latches: Arc<ReplicaLatches>,
         leader_lease: LeaderLease,
         snapshot_throttle: Arc<SnapshotThrottle>,
     ) -> Self {
@@ -135,6 +135,11 @@ impl Reads {
 
     /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader
     /// only. With `lease`, a valid leader lease replaces the round.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadIndexError::NotLeader`] if this replica does not lead the group, and
+    /// [`ReadIndexError::NoQuorum`] if no quorum confirms it.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
         self.read_index_requests.fetch_add(1, Ordering::Relaxed);
         self.batcher.async_writes.await_settled().await;
@@ -213,6 +218,10 @@ impl Reads {
 
     /// Waits until this replica has applied `index`, obtained by a read-index round that started at
     /// `started_ms` (boot clock), then records that the replica was up to date at that time.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadIndexError::NoQuorum`] if the replica stops before it has applied `index`.
     pub async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
         self.applied(index).await?;
         // An older leader's entry at that index may have been lost by the group in a power failure.
@@ -231,6 +240,11 @@ impl Reads {
     }
 
     /// Advances group time to the leader's clock. On success, all earlier entries are durable on a majority.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadIndexError::NotLeader`] if this replica does not lead the group, [`ReadIndexError::QueueFull`]
+    /// if the proposal queue is full, and [`ReadIndexError::NoQuorum`] if the outcome of the tick is unknown.
     pub async fn tick(&self) -> Result<(), ReadIndexError> {
         let ticked = self.batcher.propose(Batch::tick()).await;
         ticked.map(drop).map_err(|error| match error {
@@ -260,7 +274,14 @@ impl Reads {
     }
 
     /// Waits until this leader's map contains every write acknowledged before the call, and until its clock
-    /// is the group's. Gives up at the deadline, or after [`READ_ATTEMPT_MAX`].
+    /// is the group's.
+    ///
+    /// # Errors
+    ///
+    /// - [`ReadIndexError::NotLeader`] if this replica does not lead the group.
+    /// - [`ReadIndexError::NoQuorum`] if no quorum confirms it before the deadline or within
+    ///   [`READ_ATTEMPT_MAX`], or if the replica stops.
+    /// - [`ReadIndexError::QueueFull`] if a tick is needed and the proposal queue is full.
     pub async fn confirm(
         self: &Arc<Self>,
         proof: LeadershipProof,

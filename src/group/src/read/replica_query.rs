@@ -103,6 +103,10 @@ impl Reads {
     /// not yet in group time, the query is repeated after a tick, so that no later read can find the key
     /// alive. The clock is read only once, since among thousands of keys there may always be one that has
     /// just expired.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::confirm`]. The same errors can occur while the query waits for a tick or a locked key.
     pub async fn read(
         self: &Arc<Self>,
         query: &GroupQuery<impl Borrow<Key>>,

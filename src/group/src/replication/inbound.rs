@@ -75,7 +75,9 @@ impl Inbound {
             wire::APPEND => {
                 let (header, mut request) =
                     wire::decode(body, |input| Ok((input.value()?, messages::append(input)?)))?;
-                request.entries.iter_mut().for_each(detach);
+                for entry in &mut request.entries {
+                    detach(entry);
+                }
                 self.record_append(&request, header);
                 if header.lease && !self.election.promises.promise() {
                     return Ok(());

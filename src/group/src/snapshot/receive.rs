@@ -67,8 +67,12 @@ impl SnapshotReceiver {
         self.queue.is_closed()
     }
 
-    /// Handles one message. If that fails or the queue is full, there is no response, which ends the sender's
-    /// attempt.
+    /// Queues one message. If the queue is full or the message fails later, there is no response, which ends
+    /// the sender's attempt.
+    ///
+    /// # Errors
+    ///
+    /// If the message does not decode. It gets no response either.
     pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let message = wire::decode(body, |input| message(service, input))?;
         self.messages.fetch_add(1, Ordering::Relaxed);

@@ -33,7 +33,7 @@ use quorate_base::codec::Decoder;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use quorate_state::snapshot::InvalidSnapshot;
-use quorate_wal::SharedLog;
+use quorate_wal::{LogBounds, SharedLog};
 use raft_store::recovery::Gap;
 use raft_store::repair::KeyAddress;
 use raft_store::types::{LogId, SnapshotMeta, Vote};
@@ -82,6 +82,10 @@ pub struct SnapshotFault {
 }
 
 /// Reads the entire current snapshot of a group, and returns its fault if it has one. Blocks on the disk.
+///
+/// # Errors
+///
+/// If the WAL has failed. An I/O error while reading the snapshot is neither an error nor a fault.
 pub fn inspect_snapshot(
     group: GroupId,
     log: &SharedLog,
@@ -89,7 +93,7 @@ pub fn inspect_snapshot(
     repairs: &ManualRepairs,
 ) -> anyhow::Result<Option<SnapshotFault>> {
     let Some(snapshot) = snapshots.current(group) else { return Ok(None) };
-    let (purged, last) = log.bounds(group)?;
+    let LogBounds { purged, last } = log.bounds(group)?;
     let purged = purged.map(|id| id.index);
     Ok(match snapshot.validate(&repairs.keys_to_remove(group, snapshots)) {
         Err(error) if error.is_corruption() => {
@@ -189,7 +193,7 @@ impl Repair {
             "the peer's snapshot was not installed: the group has a snapshot that covers more \
             than {last}"
         );
-        let purged = log.bounds(group)?.0;
+        let purged = log.bounds(group)?.purged;
         if purged.is_none_or(|purged| purged.index < last.index) {
             log.purge(group, raft_store::entry_id(&last)).await?;
         }

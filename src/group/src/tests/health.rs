@@ -96,7 +96,7 @@ fn impair(rig: &TestGroup, state: State) {
         });
     }
     rig.heal();
-    for &node in state.down.iter() {
+    for &node in state.down {
         rig.isolate(node);
     }
 }

@@ -130,7 +130,7 @@ async fn outcomes_are_accurate_across_leadership_transfers() {
         // The transfer may fail if the leader was deposed in the meantime.
         let _ = rig.at(leader).members().transfer_to(transferee, Instant::now() + rig.lease()).await;
     }
-    for proposer in proposers.iter() {
+    for proposer in &proposers {
         proposer.abort();
     }
     rig.write(&VOTERS, set("behind", 1)).await;

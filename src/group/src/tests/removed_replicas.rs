@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_base::NodeId;
-use quorate_wal::EntryId;
+use quorate_wal::{EntryId, LogBounds};
 use tokio::time::Instant;
 
 use super::harness::*;
@@ -39,7 +39,7 @@ async fn purge(rig: &TestGroup, nodes: &[NodeId]) {
 }
 
 fn bounds(rig: &TestGroup, node: NodeId) -> (bool, bool) {
-    let (purged, last) = rig.log(node).bounds(GROUP).unwrap();
+    let LogBounds { purged, last } = rig.log(node).bounds(GROUP).unwrap();
     (purged.is_some(), last.is_some())
 }
 

@@ -98,7 +98,8 @@ async fn page_is_consistent_with_its_time() {
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
         let shown = values(&result).len();
         assert_eq!(shown == 1, result.time_ms < *deadline, "deadline {deadline}: {result:?}");
-        (alive, expired) = (alive + shown, expired + 1 - shown);
+        alive += shown;
+        expired = expired + 1 - shown;
         assert!(expired == 0 || shown == 0, "it came back");
     }
     assert!(alive > 0, "it was never seen");

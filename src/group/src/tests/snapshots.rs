@@ -187,7 +187,8 @@ async fn concurrent_snapshot_requests_cover_all_applied_entries() {
     let mut requests = tokio::task::JoinSet::new();
     for number in 0..20 {
         rig.write(&VOTERS, set(&format!("bulk-{number}"), bulk(number))).await;
-        let (group, applied) = (group.clone(), group.leadership.progress.index());
+        let group = group.clone();
+        let applied = group.leadership.progress.index();
         requests
             .spawn(async move { (group.snapshots().take(Instant::now() + LONG).await.unwrap(), applied) });
     }

@@ -40,7 +40,7 @@ pub struct WaitingTime {
 
 /// The keys on which clients are blocked.
 #[derive(Debug, Default)]
-pub(crate) struct BlockedKeys {
+pub(crate) struct BlockedKeyTable {
     keys: Mutex<BTreeMap<Key, BlockedKey>>,
     has_keys: AtomicBool,
     /// Notified when a key on which clients are blocked may have changed.
@@ -73,7 +73,7 @@ struct CollectionState {
     is_stream: bool,
 }
 
-impl BlockedKeys {
+impl BlockedKeyTable {
     pub(crate) fn on_applied(&self) {
         if self.has_keys.load(Ordering::Acquire) {
             self.changed.notify_one();
@@ -102,7 +102,9 @@ impl BlockedKeys {
     fn pass_on_wakeups(&self, keys: &[Key]) {
         let mut all = self.keys.lock();
         for key in keys {
-            all.get_mut(key).into_iter().for_each(BlockedKey::forget_wakeup);
+            if let Some(blocked) = all.get_mut(key) {
+                blocked.forget_wakeup();
+            }
         }
         self.changed.notify_one();
     }
@@ -113,7 +115,9 @@ impl BlockedKeys {
         let mut keys = std::mem::take(&mut *all);
         self.has_keys.store(false, Ordering::Release);
         drop(all);
-        keys.values_mut().for_each(BlockedKey::wake_all);
+        for blocked in keys.values_mut() {
+            blocked.wake_all();
+        }
     }
 }
 
@@ -199,7 +203,7 @@ fn collection_state(map: &TtlMap, key: &Key) -> Option<CollectionState> {
 
 /// A client that waits for some keys. Dropping it ends the wait.
 struct WaitingClient<'a> {
-    blocked: &'a BlockedKeys,
+    blocked: &'a BlockedKeyTable,
     keys: &'a [Key],
     position: QueuePosition,
     /// Whether the client has received its wake-up, and so will try to pop.
@@ -328,7 +332,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wakeup_of_a_departed_client_passes_to_the_next_waiter() {
         let list = Some(CollectionState { version: 7, len: 3, is_stream: false });
-        let all = BlockedKeys::default();
+        let all = BlockedKeyTable::default();
         let keys = [Key::new(0, b"k").unwrap()];
         let (mut blocked, _) = blocked_key([0, 1, 2]);
         let position = *blocked.clients.keys().next().unwrap();

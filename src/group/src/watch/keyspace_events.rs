@@ -14,8 +14,10 @@ use tokio::sync::Notify;
 pub struct EntryEvents {
     /// The group whose log has the entry.
     pub group: GroupId,
-    /// The term and the index of the entry.
-    pub entry: (u64, u64),
+    /// The term of the entry.
+    pub term: u64,
+    /// The log index of the entry.
+    pub index: u64,
     /// `None` if the events of this entry were dropped. That also stands for earlier entries.
     pub events: Option<Vec<KeyEvent>>,
 }
@@ -57,19 +59,22 @@ impl KeyEventFeed {
         self.is_enabled.load(Relaxed)
     }
 
-    pub(crate) fn add(&self, group: GroupId, entry: (u64, u64), events: Vec<KeyEvent>) {
+    pub(crate) fn add(&self, group: GroupId, term: u64, index: u64, events: Vec<KeyEvent>) {
         let mut waiting = self.waiting.lock();
         let before = self.bytes.load(Relaxed);
         if before <= self.bytes_max {
             self.bytes.store(before + events.iter().map(KeyEvent::bytes).sum::<usize>(), Relaxed);
-            waiting.push(EntryEvents { group, entry, events: Some(events) });
+            waiting.push(EntryEvents { group, term, index, events: Some(events) });
         } else {
             let mut markers = waiting.iter_mut().rev().take_while(|other| other.events.is_none());
             match markers.find(|marker| marker.group == group) {
-                Some(marker) => marker.entry = entry,
+                Some(marker) => {
+                    marker.term = term;
+                    marker.index = index;
+                }
                 None => {
                     tracing::warn!(group, "the keyspace event queue is full; dropping events");
-                    waiting.push(EntryEvents { group, entry, events: None });
+                    waiting.push(EntryEvents { group, term, index, events: None });
                 }
             }
         }

@@ -202,7 +202,8 @@ impl ChangeBuffer {
             buffer.changes.range(buffer.changes.partition_point(|(position, _)| *position <= after)..)
         {
             if page.changes.len() >= CHANGES_PAGE_MAX {
-                (page.end, page.revision) = (page.changes.last()?.position, change.revision.previous());
+                page.end = page.changes.last()?.position;
+                page.revision = change.revision.previous();
                 break;
             }
             if request.keys.include(change) {

@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::metadata::ClusterMetadata;
 use crate::requests::Requests;
 use crate::resp_bridge::RespBridge;
-use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, RedisCommands};
+use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands};
 
 /// The number of the last notification of a log entry, so that a follower knows it without building the
 /// others.
@@ -85,7 +85,7 @@ impl GroupEvents {
     fn pop(&mut self) -> Option<EntryEvents> {
         let (entry, _) = self.entries.pop_front()?;
         self.bytes -= bytes_of(&entry);
-        self.previous = (entry.entry.0, entry.entry.1, LAST);
+        self.previous = KeyEventPosition { term: entry.term, index: entry.index, number: LAST };
         Some(entry)
     }
 
@@ -113,10 +113,11 @@ impl Publisher<'_> {
     async fn publish(&self, group: GroupId, events: &mut GroupEvents) {
         let mut batch = KeyEventBatch { group, previous: events.previous, ..KeyEventBatch::default() };
         let mut bytes = 0;
-        while let Some(EntryEvents { entry: (term, index), events: emitted, .. }) = events.pop() {
+        while let Some(EntryEvents { term, index, events: emitted, .. }) = events.pop() {
             let Some(emitted) = emitted else {
                 self.send(&mut batch).await;
-                (batch.previous, batch.is_after_loss) = (events.previous, true);
+                batch.previous = events.previous;
+                batch.is_after_loss = true;
                 continue;
             };
             let mut messages = emitted
@@ -129,7 +130,8 @@ impl Publisher<'_> {
                 .into_iter();
             while let Some(((event, message), number)) = messages.next() {
                 let number = if messages.len() == 0 { LAST } else { number };
-                batch.events.push(((term, index, number), event.key.clone(), message));
+                let position = KeyEventPosition { term, index, number };
+                batch.events.push(KeyNotification { position, key: event.key.clone(), message });
                 bytes += event.bytes();
                 if batch.events.len() >= KEY_EVENTS_BATCH_MAX || bytes >= KEY_EVENTS_BATCH_BYTES_MAX {
                     self.send(&mut batch).await;
@@ -142,7 +144,7 @@ impl Publisher<'_> {
 
     /// Sends a batch, and replaces it with the empty one that follows it.
     async fn send(&self, batch: &mut KeyEventBatch) {
-        let previous = batch.events.last().map_or(batch.previous, |(position, ..)| *position);
+        let previous = batch.events.last().map_or(batch.previous, |last| last.position);
         let next = KeyEventBatch { group: batch.group, previous, ..KeyEventBatch::default() };
         // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
         while self.subscribers.publish_key_events(std::mem::replace(batch, next.clone())).await

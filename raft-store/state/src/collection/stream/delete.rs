@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::entries::id;
-use super::group_tables::{GroupId, PendingChanges};
+use super::group_tables::{ConsumerGroupId, PendingChanges};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, redis_error, syntax_error};
@@ -132,7 +132,7 @@ fn delete(
 #[derive(Default)]
 struct Effects {
     /// The pending entries to remove from each group.
-    unreferenced: BTreeMap<GroupId, PendingChanges<'static>>,
+    unreferenced: BTreeMap<ConsumerGroupId, PendingChanges<'static>>,
     /// The entries that must stay in the stream.
     kept: BTreeSet<StreamId>,
 }
@@ -142,7 +142,7 @@ struct Effects {
 fn effects(
     stream: &EntryStream,
     ids: &BTreeSet<StreamId>,
-    acknowledging: Option<GroupId>,
+    acknowledging: Option<ConsumerGroupId>,
     policy: Policy,
     budget: &mut ReplyBudget,
 ) -> Result<Effects, Rejection> {

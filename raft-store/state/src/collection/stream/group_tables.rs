@@ -26,9 +26,9 @@ pub(crate) const PENDING_HEAD_BYTES: usize = Table::Pending.head_bytes() + Table
 /// Identifies a group in the tables. It is a hash of the name, so that equal streams are stored alike
 /// whatever their history. A stream refuses a second group with the same hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupId(u64);
+pub(crate) struct ConsumerGroupId(u64);
 
-impl GroupId {
+impl ConsumerGroupId {
     fn of(name: &[u8]) -> Self {
         Self(SipHasher13::new_with_keys(0, 0).hash(name))
     }
@@ -54,9 +54,30 @@ pub(crate) enum Table {
 }
 
 /// The sort key of a row. A table sets the columns by which it is not ordered to their lowest value.
-type RowKey<'a> = (GroupId, &'a [u8], StreamId);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey<'a> {
+    group: ConsumerGroupId,
+    consumer: &'a [u8],
+    id: StreamId,
+}
 
-const NO_CONSUMER: &[u8] = &[];
+impl<'a> RowKey<'a> {
+    fn group(group: ConsumerGroupId) -> Self {
+        Self { group, consumer: &[], id: StreamId::ZERO }
+    }
+
+    fn consumer(group: ConsumerGroupId, consumer: &'a [u8]) -> Self {
+        Self { group, consumer, id: StreamId::ZERO }
+    }
+
+    fn pending(group: ConsumerGroupId, id: StreamId) -> Self {
+        Self { group, consumer: &[], id }
+    }
+
+    fn owner(group: ConsumerGroupId, consumer: &'a [u8], id: StreamId) -> Self {
+        Self { group, consumer, id }
+    }
+}
 
 impl Table {
     pub(crate) const ALL: [Self; 4] = [Self::Groups, Self::Consumers, Self::Pending, Self::Owners];
@@ -75,12 +96,12 @@ impl Table {
     }
 
     fn key(self, row: &[u8]) -> RowKey<'_> {
-        let group = GroupId::of_row(row);
+        let group = ConsumerGroupId::of_row(row);
         match self {
-            Self::Groups => (group, NO_CONSUMER, StreamId::ZERO),
-            Self::Consumers => (group, self.name(row), StreamId::ZERO),
-            Self::Pending => (group, NO_CONSUMER, entry_id(row)),
-            Self::Owners => (group, self.name(row), entry_id(row)),
+            Self::Groups => RowKey::group(group),
+            Self::Consumers => RowKey::consumer(group, self.name(row)),
+            Self::Pending => RowKey::pending(group, entry_id(row)),
+            Self::Owners => RowKey::owner(group, self.name(row), entry_id(row)),
         }
     }
 }
@@ -138,7 +159,7 @@ impl<'a> PendingEntry<'a> {
         }
     }
 
-    fn to_row(self, group: GroupId) -> Vec<u8> {
+    fn to_row(self, group: ConsumerGroupId) -> Vec<u8> {
         let [time, count] = [self.delivered_ms, self.delivery_count].map(u64::to_be_bytes);
         [&group.to_bytes()[..], &self.id.to_bytes(), &time, &count, self.consumer].concat()
     }
@@ -155,7 +176,7 @@ pub(crate) struct GroupTables {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConsumerGroup<'a> {
     tables: &'a GroupTables,
-    pub(crate) id: GroupId,
+    pub(crate) id: ConsumerGroupId,
     pub(crate) name: &'a [u8],
     pub(crate) last_delivered: StreamId,
 }
@@ -166,7 +187,7 @@ impl GroupTables {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<ConsumerGroup<'_>> {
-        let (_, row) = self.find(Table::Groups, (GroupId::of(name), NO_CONSUMER, StreamId::ZERO)).ok()?;
+        let (_, row) = self.find(Table::Groups, RowKey::group(ConsumerGroupId::of(name))).ok()?;
         Some(self.view(row)).filter(|group| group.name == name)
     }
 
@@ -183,23 +204,23 @@ impl GroupTables {
     }
 
     /// Adds a group. Returns `None` if it exists.
-    pub(crate) fn create(&mut self, name: &[u8], last_delivered: StreamId) -> Option<GroupId> {
-        let group = GroupId::of(name);
-        let index = self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO)).err()?;
+    pub(crate) fn create(&mut self, name: &[u8], last_delivered: StreamId) -> Option<ConsumerGroupId> {
+        let group = ConsumerGroupId::of(name);
+        let index = self.find(Table::Groups, RowKey::group(group)).err()?;
         let row = [&group.to_bytes()[..], &last_delivered.to_bytes(), name].concat();
         self.list_mut(Table::Groups).insert(index, &row);
         Some(group)
     }
 
-    pub(crate) fn destroy(&mut self, group: GroupId) {
+    pub(crate) fn destroy(&mut self, group: ConsumerGroupId) {
         for table in Table::ALL {
             let rows = self.group_rows(table, group);
             self.list_mut(table).remove(rows);
         }
     }
 
-    pub(crate) fn set_last_delivered(&mut self, group: GroupId, id: StreamId) {
-        if let Ok((index, row)) = self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO))
+    pub(crate) fn set_last_delivered(&mut self, group: ConsumerGroupId, id: StreamId) {
+        if let Ok((index, row)) = self.find(Table::Groups, RowKey::group(group))
             && entry_id(row) != id
         {
             let row = [&group.to_bytes()[..], &id.to_bytes(), Table::Groups.name(row)].concat();
@@ -209,8 +230,13 @@ impl GroupTables {
 
     /// Updates a consumer's times, creating the consumer if needed. Without an active time, it keeps the one
     /// that it has. Returns whether it is new.
-    pub(crate) fn touch_consumer(&mut self, group: GroupId, consumer: &[u8], times: ConsumerTimes) -> bool {
-        let found = self.find(Table::Consumers, (group, consumer, StreamId::ZERO));
+    pub(crate) fn touch_consumer(
+        &mut self,
+        group: ConsumerGroupId,
+        consumer: &[u8],
+        times: ConsumerTimes,
+    ) -> bool {
+        let found = self.find(Table::Consumers, RowKey::consumer(group, consumer));
         let active_ms = times.active_ms.or_else(|| ConsumerTimes::from_row(found.ok()?.1).active_ms);
         let [seen, active] = [times.seen_ms, active_ms.unwrap_or(NEVER)].map(u64::to_be_bytes);
         let row = [&group.to_bytes()[..], &seen, &active, consumer].concat();
@@ -223,13 +249,13 @@ impl GroupTables {
     }
 
     /// Removes a consumer and its pending entries. Returns the number of those.
-    pub(crate) fn remove_consumer(&mut self, group: GroupId, consumer: &[u8]) -> usize {
+    pub(crate) fn remove_consumer(&mut self, group: ConsumerGroupId, consumer: &[u8]) -> usize {
         let owned = self.owner_rows(group, consumer, StreamId::ZERO);
-        let keys = self.rows(Table::Owners, owned.clone()).map(|row| (group, NO_CONSUMER, entry_id(row)));
+        let keys = self.rows(Table::Owners, owned.clone()).map(|row| RowKey::pending(group, entry_id(row)));
         let pending: Vec<usize> = keys.map(|key| self.index_of(Table::Pending, key)).collect();
         self.list_mut(Table::Pending).edit(&pending, &[]);
         self.list_mut(Table::Owners).remove(owned);
-        if let Ok((index, _)) = self.find(Table::Consumers, (group, consumer, StreamId::ZERO)) {
+        if let Ok((index, _)) = self.find(Table::Consumers, RowKey::consumer(group, consumer)) {
             self.list_mut(Table::Consumers).remove(index..index + 1);
         }
         pending.len()
@@ -237,20 +263,22 @@ impl GroupTables {
 
     /// Adds, replaces and removes pending entries. The caller creates their consumers. Returns how many of
     /// the IDs were pending before.
-    pub(crate) fn change_pending(&mut self, group: GroupId, changes: &PendingChanges<'_>) -> usize {
+    pub(crate) fn change_pending(&mut self, group: ConsumerGroupId, changes: &PendingChanges<'_>) -> usize {
         let mut removed = Vec::new();
         let mut added = Vec::new();
         let mut old_owners = Vec::new();
         let mut new_owners = Vec::new();
         for (id, new) in changes {
-            let found = self.find(Table::Pending, (group, NO_CONSUMER, *id));
+            let found = self.find(Table::Pending, RowKey::pending(group, *id));
             let (Ok((index, _)) | Err(index)) = found;
             let old_owner = found.ok().map(|(_, row)| Table::Pending.name(row));
             let new_owner = new.map(|entry| entry.consumer);
             removed.extend(old_owner.map(|_| index));
             added.extend(new.map(|entry| (index, entry.to_row(group))));
             if old_owner != new_owner {
-                old_owners.extend(old_owner.map(|owner| self.index_of(Table::Owners, (group, owner, *id))));
+                old_owners.extend(
+                    old_owner.map(|owner| self.index_of(Table::Owners, RowKey::owner(group, owner, *id))),
+                );
                 new_owners.extend(new_owner.map(|owner| (owner, *id)));
             }
         }
@@ -259,7 +287,7 @@ impl GroupTables {
         let mut owner_rows = Vec::with_capacity(new_owners.len());
         for (owner, id) in new_owners {
             let row = [&group.to_bytes()[..], &id.to_bytes(), owner].concat();
-            owner_rows.push((self.index_of(Table::Owners, (group, owner, id)), row));
+            owner_rows.push((self.index_of(Table::Owners, RowKey::owner(group, owner, id)), row));
         }
         self.list_mut(Table::Pending).edit(&removed, &added);
         self.list_mut(Table::Owners).edit(&old_owners, &owner_rows);
@@ -287,16 +315,18 @@ impl GroupTables {
         if row.len() < table.head_bytes() || !is_in_order {
             return Err("stream: a consumer group, consumer or pending entry is malformed or out of order");
         }
-        let group = GroupId::of_row(row);
+        let group = ConsumerGroupId::of_row(row);
         let name = table.name(row);
         let (is_met, violation) = match table {
-            Table::Groups => (group == GroupId::of(name), "stream: a consumer group has the wrong ID"),
+            Table::Groups => {
+                (group == ConsumerGroupId::of(name), "stream: a consumer group has the wrong ID")
+            }
             Table::Consumers => (
-                self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO)).is_ok(),
+                self.find(Table::Groups, RowKey::group(group)).is_ok(),
                 "stream: a consumer has no consumer group",
             ),
             Table::Pending => (
-                self.find(Table::Consumers, (group, name, StreamId::ZERO)).is_ok(),
+                self.find(Table::Consumers, RowKey::consumer(group, name)).is_ok(),
                 "stream: a pending entry has no consumer",
             ),
             Table::Owners => (
@@ -323,11 +353,11 @@ impl GroupTables {
 
     fn view<'a>(&'a self, row: &'a [u8]) -> ConsumerGroup<'a> {
         let name = Table::Groups.name(row);
-        ConsumerGroup { tables: self, id: GroupId::of_row(row), name, last_delivered: entry_id(row) }
+        ConsumerGroup { tables: self, id: ConsumerGroupId::of_row(row), name, last_delivered: entry_id(row) }
     }
 
-    fn pending(&self, group: GroupId, id: StreamId) -> Option<PendingEntry<'_>> {
-        let (_, row) = self.find(Table::Pending, (group, NO_CONSUMER, id)).ok()?;
+    fn pending(&self, group: ConsumerGroupId, id: StreamId) -> Option<PendingEntry<'_>> {
+        let (_, row) = self.find(Table::Pending, RowKey::pending(group, id)).ok()?;
         Some(PendingEntry::from_row(row))
     }
 
@@ -346,17 +376,17 @@ impl GroupTables {
         self.list(table).iter_from(range.start).take(range.len())
     }
 
-    fn group_rows(&self, table: Table, group: GroupId) -> Range<usize> {
+    fn group_rows(&self, table: Table, group: ConsumerGroupId) -> Range<usize> {
         let list = self.list(table);
-        let start = list.partition_point(|row| GroupId::of_row(row) < group);
-        start..list.partition_point(|row| GroupId::of_row(row) <= group)
+        let start = list.partition_point(|row| ConsumerGroupId::of_row(row) < group);
+        start..list.partition_point(|row| ConsumerGroupId::of_row(row) <= group)
     }
 
     /// Returns the rows of a consumer's pending entries from `start` on.
-    fn owner_rows(&self, group: GroupId, consumer: &[u8], start: StreamId) -> Range<usize> {
-        let last = (group, consumer, StreamId::MAX);
+    fn owner_rows(&self, group: ConsumerGroupId, consumer: &[u8], start: StreamId) -> Range<usize> {
+        let last = RowKey::owner(group, consumer, StreamId::MAX);
         let end = self.list(Table::Owners).partition_point(|row| Table::Owners.key(row) <= last);
-        self.index_of(Table::Owners, (group, consumer, start))..end
+        self.index_of(Table::Owners, RowKey::owner(group, consumer, start))..end
     }
 }
 
@@ -366,7 +396,7 @@ impl<'a> ConsumerGroup<'a> {
     }
 
     pub(crate) fn has_consumer(self, consumer: &[u8]) -> bool {
-        self.tables.find(Table::Consumers, (self.id, consumer, StreamId::ZERO)).is_ok()
+        self.tables.find(Table::Consumers, RowKey::consumer(self.id, consumer)).is_ok()
     }
 
     /// Iterates over the consumers in the order of their names, each with its times.
@@ -399,9 +429,9 @@ impl<'a> ConsumerGroup<'a> {
 
     /// Iterates over the pending entries from `start` on.
     pub(crate) fn pending_from(self, start: StreamId) -> impl Iterator<Item = PendingEntry<'a>> {
-        let first = self.tables.index_of(Table::Pending, (self.id, NO_CONSUMER, start));
+        let first = self.tables.index_of(Table::Pending, RowKey::pending(self.id, start));
         let rows = self.tables.list(Table::Pending).iter_from(first);
-        rows.take_while(move |row| GroupId::of_row(row) == self.id).map(PendingEntry::from_row)
+        rows.take_while(move |row| ConsumerGroupId::of_row(row) == self.id).map(PendingEntry::from_row)
     }
 
     /// Iterates over the pending entries of one consumer from `start` on.
@@ -437,7 +467,7 @@ mod tests {
                 let name = NAMES[number];
                 let consumer = NAMES[consumer];
                 tables.create(name, StreamId::ZERO);
-                let group = GroupId::of(name);
+                let group = ConsumerGroupId::of(name);
                 let before = model.len();
                 if action == 0 {
                     tables.destroy(group);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::entries::{
     ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
 };
-use super::group_tables::{ConsumerGroup, ConsumerTimes, GroupId, PendingChanges, PendingEntry};
+use super::group_tables::{ConsumerGroup, ConsumerGroupId, ConsumerTimes, PendingChanges, PendingEntry};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
@@ -169,7 +169,7 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     if from != ">"
         && let Some(start) = id(from)?.next()
     {
-        return redeliver(stream, name, consumer, (start, count), now_ms, budget);
+        return redeliver(stream, name, consumer, start, count, now_ms, budget);
     }
     let first = group.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
     let mut delivered = PendingChanges::new();
@@ -208,7 +208,8 @@ fn redeliver(
     stream: &mut EntryStream,
     name: &[u8],
     consumer: &[u8],
-    (start, count): (StreamId, usize),
+    start: StreamId,
+    count: usize,
     now_ms: u64,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
@@ -371,7 +372,7 @@ impl Claims<'_> {
         stream.get(id).map(|entry| entry_reply(entry, budget)).transpose()
     }
 
-    fn commit(self, stream: &mut EntryStream, group: GroupId) {
+    fn commit(self, stream: &mut EntryStream, group: ConsumerGroupId) {
         let has_claimed = self.changes.values().any(Option::is_some);
         stream.groups.touch_consumer(group, self.consumer, ConsumerTimes::at(self.now_ms, has_claimed));
         stream.groups.change_pending(group, &self.changes);

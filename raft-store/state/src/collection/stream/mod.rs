@@ -119,9 +119,10 @@ impl EntryStream {
         let mut item = id.to_bytes().to_vec();
         fields.encode(&mut item);
         self.entries.insert(self.entries.len(), &item);
+        self.last_id = id;
         // `RESTORE` can set `entries_added` to any value, so the increment must not overflow.
-        (self.last_id, self.entries_added, self.is_absent) =
-            (id, self.entries_added.saturating_add(1), false);
+        self.entries_added = self.entries_added.saturating_add(1);
+        self.is_absent = false;
     }
 
     /// Returns the index of the first entry with this id or a larger one.

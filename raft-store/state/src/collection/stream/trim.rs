@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::delete::Policy;
-use super::group_tables::{GroupId, PendingChanges};
+use super::group_tables::{ConsumerGroupId, PendingChanges};
 use super::{EntryStream, StreamId};
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
@@ -25,7 +25,7 @@ pub(super) fn trim(
     match policy {
         Policy::KeepRef => {}
         Policy::DelRef => {
-            let mut unreferenced: BTreeMap<GroupId, PendingChanges<'static>> = BTreeMap::new();
+            let mut unreferenced: BTreeMap<ConsumerGroupId, PendingChanges<'static>> = BTreeMap::new();
             for (group, id, _) in references(stream, 0..count, budget)? {
                 unreferenced.entry(group).or_default().insert(id, None);
             }
@@ -77,7 +77,7 @@ fn references(
     stream: &EntryStream,
     indexes: Range<usize>,
     budget: &mut ReplyBudget,
-) -> Result<Vec<(GroupId, StreamId, usize)>, Rejection> {
+) -> Result<Vec<(ConsumerGroupId, StreamId, usize)>, Rejection> {
     let mut found = Vec::new();
     let last = indexes.clone().next_back().and_then(|index| stream.id_at(index));
     let Some((first, last)) = stream.id_at(indexes.start).zip(last) else { return Ok(found) };

@@ -75,7 +75,8 @@ impl AddOptions {
                 option if is_keyword(option, "incr") => &mut options.increment,
                 _ => break,
             };
-            (*flag, rest) = (true, after);
+            *flag = true;
+            rest = after;
         }
         let (pairs, odd) = rest.as_chunks::<2>();
         if pairs.is_empty() || !odd.is_empty() {

@@ -143,7 +143,7 @@ impl SortedSet {
 
     fn find(&self, item: &[u8]) -> SearchResult<'_> {
         let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
-        self.order.search((prefix_of(item), prefix_of), |other| other.cmp(item))
+        self.order.search(prefix_of(item), prefix_of, |other| other.cmp(item))
     }
 
     fn build_score_dict(&self) -> Dict {
@@ -292,7 +292,8 @@ mod tests {
         fn sorted_set_matches_model(
             changes in proptest::collection::vec((any::<u8>(), proptest::option::of(-9..9_i32)), 1..400)
         ) {
-            let (mut set, mut model) = (SortedSet::default(), BTreeMap::<Vec<u8>, i32>::new());
+            let mut set = SortedSet::default();
+            let mut model = BTreeMap::<Vec<u8>, i32>::new();
             for (member, score) in changes {
                 let member = vec![member; 2];
                 match score {

@@ -108,7 +108,7 @@ fn absent_since_fails_after_create_and_remove() {
         fixture.run(delete(Condition::None));
         let guarded = absent_since(&fixture.0);
         for command in commands.iter() {
-            drop(fixture.run(command.clone()));
+            fixture.run(command.clone());
         }
         assert_eq!(fixture.rejected(guarded), mismatch(None), "{commands:?}");
         assert!(matches!(fixture.run(absent_since(&fixture.0)), Reply::Many(_)), "a new watch succeeds");

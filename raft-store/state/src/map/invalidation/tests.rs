@@ -117,7 +117,7 @@ fn invalidation_migrates_with_its_slots() {
         [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]
     );
     for one in all {
-        drop(apply(&mut new, Command::ImportInvalidations(one)));
+        apply(&mut new, Command::ImportInvalidations(one));
     }
     assert!(!new.invalidations().is_empty());
 }

@@ -96,12 +96,16 @@ impl CopiedKey {
 /// Appends copied keys.
 pub fn put_copied_keys(out: &mut Vec<u8>, keys: &[CopiedKey]) {
     put_varint(out, keys.len() as u64);
-    for key in keys.iter() {
+    for key in keys {
         put_copied(out, key);
     }
 }
 
 /// Reads what [`put_copied_keys`] wrote. The keys and their values share the input's buffer.
+///
+/// # Errors
+///
+/// If the input is truncated, or contains an invalid key or entry.
 pub fn copied_keys(input: &mut Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
     let count = input.count()?;
     let mut keys = Vec::with_capacity(count.min(BATCH_COMMANDS_MAX));

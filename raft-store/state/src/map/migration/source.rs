@@ -14,9 +14,9 @@ use crate::map::{CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable,
 
 /// A read-only view of the stored entries, including expired ones, for copying them to another group.
 #[derive(Debug, Clone, Copy)]
-pub struct MigrationSource<'a>(&'a Slots);
+pub struct StoredEntries<'a>(&'a Slots);
 
-impl<'a> MigrationSource<'a> {
+impl<'a> StoredEntries<'a> {
     pub(crate) fn new(slots: &'a Slots) -> Self {
         Self(slots)
     }

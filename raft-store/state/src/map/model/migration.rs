@@ -25,7 +25,7 @@ impl Model {
             self.drop_staged(|_| true);
         }
         self.incoming = incoming;
-        for copied in c.keys.iter() {
+        for copied in &c.keys {
             self.stage_key(copied);
         }
         Ok(Reply::Done)
@@ -66,7 +66,7 @@ impl Model {
         if slots.iter().any(|slot| !copied.contains(slot)) {
             return Err(Rejection::Aborted);
         }
-        for copied in c.keys.iter() {
+        for copied in &c.keys {
             self.stage_key(copied);
         }
         self.version = self.version.max(c.version) + 1;

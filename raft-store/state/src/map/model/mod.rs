@@ -74,10 +74,12 @@ impl Model {
 
     pub(super) fn apply(&mut self, time_ms: u64, wall_ms: u64, commands: &[Command]) -> Replies {
         if time_ms >= self.time_ms {
-            (self.time_ms, self.wall_ms) = (time_ms, wall_ms);
+            self.time_ms = time_ms;
+            self.wall_ms = wall_ms;
         }
         self.purge_aborts();
-        let (mut replies, mut retried) = (Vec::new(), BTreeMap::<&Key, Rejection>::new());
+        let mut replies = Vec::new();
+        let mut retried = BTreeMap::<&Key, Rejection>::new();
         for command in commands {
             let earlier = command.keys().find_map(|key| retried.get(key)).cloned();
             let result = earlier.map_or_else(|| self.command(command), Err);
@@ -208,7 +210,8 @@ impl Model {
                     for slot in lost {
                         self.record_tombstone(slot, self.version);
                     }
-                    (self.epoch, self.owned) = (c.epoch, c.slots.clone());
+                    self.epoch = c.epoch;
+                    self.owned = c.slots.clone();
                     self.entries.retain(|key, _| c.slots.contains(key.slot()));
                 }
                 Ok(Reply::Done)
@@ -354,7 +357,8 @@ impl Model {
             _ => {}
         }
         self.version += 1;
-        (entry.version, entry.len) = (self.version, decompressed(entry.clone()).uncompressed_bytes() as u64);
+        entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
+        entry.version = self.version;
         if let Some(max_ms) = self.ttl_policies.get(&key.namespace()).and_then(|policy| policy.max_ms) {
             let latest = self.after(max_ms);
             entry.deadline = Some(entry.deadline.map_or(latest, |deadline| deadline.min(latest)));

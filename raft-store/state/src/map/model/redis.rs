@@ -158,7 +158,7 @@ impl Model {
         let all: Vec<Key> = self.entries.keys().filter(is_flushed).cloned().collect();
         let removed: Vec<&Key> = all.iter().filter(|key| !self.is_locked(key)).collect();
         let removed: Vec<Key> = removed.into_iter().cloned().collect();
-        for key in removed.iter() {
+        for key in &removed {
             self.remove(key);
         }
         // If a slot is left empty, the map does not look for its newest key. It records the group's version

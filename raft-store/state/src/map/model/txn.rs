@@ -157,7 +157,7 @@ impl Model {
     }
 
     pub(super) fn forget(&mut self, c: &Forget) -> Result<Reply, Rejection> {
-        for id in c.ids.iter() {
+        for id in &c.ids {
             self.decided.remove(id);
         }
         Ok(Reply::Done)

@@ -34,7 +34,7 @@ type Tagging = Option<(u64, u64, u64)>;
 
 fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> CommandBatch {
     let mut builder = BatchBuilder::new();
-    for command in commands.iter() {
+    for command in commands {
         builder.push(command);
     }
     if let Some((node, late_by, pending)) = tagging.filter(|_| !commands.is_empty()) {
@@ -70,7 +70,7 @@ proptest! {
         let mut one_by_one = TtlMap::owning_all();
         let mut replayed = TtlMap::owning_all();
         for batch in log.chunk_by(|(_, ends), _| !ends) {
-            for (entry, _) in batch.iter() { drop(one_by_one.apply(entry).unwrap()); }
+            for (entry, _) in batch.iter() { one_by_one.apply(entry).unwrap(); }
             let batch: Vec<_> = batch.iter().map(|(entry, _)| ReplayEntry::read(entry.clone()).unwrap()).collect();
             replayed.replay(&batch);
             prop_assert_eq!(replayed.validate(), Ok(()));

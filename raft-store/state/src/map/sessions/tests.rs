@@ -67,7 +67,7 @@ fn counter(map: &TtlMap) -> Option<Bytes> {
 fn restored(map: &TtlMap) -> TtlMap {
     let chunks: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
     let mut validator = SnapshotValidator::new(&[]);
-    for chunk in chunks.iter() {
+    for chunk in &chunks {
         validator.push(chunk).unwrap();
     }
     validator.finish().unwrap();

@@ -6,9 +6,9 @@
 //! hashes.
 //!
 //! ```text
-//! SlotTable ── root ── child ── child ── child      all leaves are equally deep; no node is empty, except the
-//!                        │                          root of an empty table; no branch has more children than
-//!                        └─ branch or leaf          CHILDREN_MAX; two neighbours hold more than half of
+//! SlotTable ── root ── child ── child ── child      all leaves are equally deep; no node is empty, except
+//!                        │                          the root of an empty table; no branch has more children
+//!                        └─ branch or leaf          than CHILDREN_MAX; two neighbours hold more than half of
 //!                                                   what fits into one of them
 //! ```
 
@@ -108,7 +108,7 @@ impl SlotTable {
         let size = entry.summary(bytes);
         let old = self.root.put(entry);
         self.usage.add(namespace, size);
-        for old in old {
+        if let Some(old) = old {
             self.usage.remove(namespace, old);
         }
         if self.root.children.len() > CHILDREN_MAX {
@@ -119,7 +119,7 @@ impl SlotTable {
 
     pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let old = self.root.remove(hash, key);
-        for old in old {
+        if let Some(old) = old {
             self.usage.remove(key.namespace, old);
         }
         while let [Child { node: TableNode::Branch(only), .. }] = &mut self.root.children[..] {

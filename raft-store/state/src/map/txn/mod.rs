@@ -531,7 +531,7 @@ impl Transactions {
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
         if self.shared.is_some() {
             let txns = self.make_mut();
-            for id in ids.iter() {
+            for id in ids {
                 txns.forget(*id);
             }
             self.tidy();

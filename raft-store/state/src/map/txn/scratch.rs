@@ -123,6 +123,17 @@ pub struct DryRun {
     first_events: [usize; 2],
 }
 
+/// Whether a key of a [`DryRun`] exists, before and after the commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyPresence<'a> {
+    /// The key.
+    pub key: &'a Key,
+    /// Whether the key existed when it was read.
+    pub existed: bool,
+    /// Whether the key exists now.
+    pub exists: bool,
+}
+
 impl DryRun {
     /// Creates an empty dry run at the Unix time `time_ms`. The TTL policies apply without jitter, because
     /// results may depend on the exact TTL.
@@ -172,9 +183,13 @@ impl DryRun {
     }
 
     /// Returns each added key, with whether it existed when it was read and whether it exists now.
-    pub fn presence(&self) -> impl Iterator<Item = (&Key, bool, bool)> {
+    pub fn presence(&self) -> impl Iterator<Item = KeyPresence<'_>> {
         let exists = |key: &Key| self.map.view().visible(KeyLocation::of(key)).is_some();
-        self.read.iter().map(move |(key, before)| (key, before.is_some(), exists(key)))
+        self.read.iter().map(move |(key, before)| KeyPresence {
+            key,
+            existed: before.is_some(),
+            exists: exists(key),
+        })
     }
 
     /// Adds a key as it was read at group time `read_ms`, preserving its remaining TTL.
@@ -356,7 +371,7 @@ impl DryRun {
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
         self.record_events(records_events);
         for (key, entry) in &self.read {
-            for entry in entry.iter() {
+            if let Some(entry) = entry {
                 add_read(&mut self.map.keyspace, key, entry);
             }
         }
@@ -628,7 +643,8 @@ mod tests {
     use crate::command::Incr;
 
     fn entry(value: &'static str, deadline: Option<u64>) -> Entry {
-        let (value, len) = (Bytes::from_static(value.as_bytes()), value.len() as u64);
+        let len = value.len() as u64;
+        let value = Bytes::from_static(value.as_bytes());
         let content = Content::Octets;
         Entry { value, len, content, version: 70, deadline, created_ms: 10, modified_ms: 20 }
     }
@@ -667,7 +683,10 @@ mod tests {
             Command::Set(Set { key: key("lock"), value, content, expiry, condition: Condition::Absent });
         scratch.run(&lock);
         assert_eq!(scratch.commands(), [lock]);
-        assert_eq!(scratch.presence().collect::<Vec<_>>(), [(&key("lock"), false, true)]);
+        assert_eq!(
+            scratch.presence().collect::<Vec<_>>(),
+            [KeyPresence { key: &key("lock"), existed: false, exists: true }]
+        );
     }
 
     #[test]

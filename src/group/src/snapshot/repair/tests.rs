@@ -103,7 +103,7 @@ impl Disk {
 
     /// Last entry purged, and every entry left, each by term and index.
     fn log(&self) -> ((u64, u64), Vec<(u64, u64)>) {
-        let purged = self.deps.log.bounds(GROUP).unwrap().0.unwrap();
+        let purged = self.deps.log.bounds(GROUP).unwrap().purged.unwrap();
         let left = self.deps.log.read(GROUP, 0, u64::MAX, u64::MAX).unwrap();
         ((purged.term, purged.index), left.iter().map(|entry| (entry.id.term, entry.id.index)).collect())
     }

@@ -40,7 +40,7 @@ impl Overlay {
             KeyspaceOp::FlushAll => {
                 let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
                 let mut namespaces: BTreeSet<_> = self.or_fail(counts)?.into_keys().collect();
-                namespaces.extend(self.scratch.presence().map(|(key, ..)| key.namespace()));
+                namespaces.extend(self.scratch.presence().map(|own| own.key.namespace()));
                 self.flush(namespaces)
             }
         }
@@ -73,9 +73,8 @@ impl Overlay {
 
     /// Returns the keys of a namespace that exist in the overlay.
     fn own_keys(&self, namespace: NamespaceId) -> Vec<Key> {
-        let found =
-            self.scratch.presence().filter(|(key, _, exists)| *exists && key.namespace() == namespace);
-        found.map(|(key, ..)| key.clone()).collect()
+        let found = self.scratch.presence().filter(|own| own.exists && own.key.namespace() == namespace);
+        found.map(|own| own.key.clone()).collect()
     }
 
     /// Returns a page of the stored keys that the overlay does not hold, and the next cursor.
@@ -144,8 +143,8 @@ impl Overlay {
         let namespace = self.context.namespace;
         let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
         let stored = self.or_fail(counts)?.get(&namespace).map_or(0, |count| count.keys) as i64;
-        let own = self.scratch.presence().filter(|(key, ..)| key.namespace() == namespace);
-        let added: i64 = own.map(|(_, existed, exists)| i64::from(exists) - i64::from(existed)).sum();
+        let own = self.scratch.presence().filter(|own| own.key.namespace() == namespace);
+        let added: i64 = own.map(|own| i64::from(own.exists) - i64::from(own.existed)).sum();
         Ok(Value::Int((stored + added).max(0)))
     }
 
