@@ -297,8 +297,10 @@ impl Authenticator {
         if caller.0.basis == Basis::Registry { self.check_current(caller, now()) } else { Ok(()) }
     }
 
-    /// Fails with [`Denied::Throttled`] if the user is over its rate limit. `now_ns` is called only if it has
-    /// one.
+    /// Checks a user's rate limit. `now_ns` is called only if the user has one.
+    ///
+    /// # Errors
+    /// [`Denied::Throttled`], with the time to wait, if the user is over its rate limit.
     #[inline]
     pub fn check_rate(&self, user: &User, now_ns: impl FnOnce() -> u64) -> Result<(), Denied> {
         let wait = user.operations_per_second.and_then(|_| self.rates.wait_ms(&user.id(), now_ns()));

@@ -124,11 +124,17 @@ impl Caller {
     }
 
     /// Checks that the caller has a right.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`], with the name of the missing right.
     pub fn check_right(&self, right: Right) -> Result<(), Denied> {
         require(self.has_right(right), || format!("the `{}` right is required", right.name()))
     }
 
     /// Checks that the caller may read or write any key at all.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`] if none of the caller's selectors gives access to a key.
     pub fn check_any_key(&self) -> Result<(), Denied> {
         require(self.any_selector(|selector| selector.has_keys(KeyAccess::ANY)), || {
             "this user may not read or write any key".to_owned()
@@ -136,11 +142,19 @@ impl Caller {
     }
 
     /// Checks that the caller may use the Redis command `command` on a key.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`] if the command is disabled on this node, or no single selector allows both the
+    /// command and this access to the key.
     pub fn check_key(&self, command: &str, access: KeyAccess, key: &Key) -> Result<(), Denied> {
         self.check(command, "this key", |selector| selector.allows_stored_key(access, key))
     }
 
     /// Checks that the caller may use the Redis command `command` on every key that begins with `prefix`.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`] if the command is disabled on this node, or no single selector allows both the
+    /// command and this access to the whole prefix.
     pub fn check_prefix(
         &self,
         command: &str,
@@ -154,6 +168,10 @@ impl Caller {
     /// Checks everything that a command of the store does, in every branch that it could take.
     ///
     /// As in Redis, a write that reveals the old value also needs to read the key.
+    ///
+    /// # Errors
+    /// [`Denied::Forbidden`] if [`Self::check_key`] fails for one of the keys. A command other than a branch,
+    /// get, set, delete, increment, append, touch or persist is forbidden unless the user is unrestricted.
     pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
         let name = match command {
             _ if self.may_run_anything() => return Ok(()),

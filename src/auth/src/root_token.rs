@@ -29,6 +29,11 @@ pub enum RootTokenError {
 }
 
 /// Reads the root token: the text of the file without surrounding white space.
+///
+/// # Errors
+/// The I/O error if the file cannot be read, [`RootTokenError::OpenToOthers`] if its permissions are too
+/// wide, and [`RootTokenError::Malformed`] if the token is too short, too long or not printable ASCII without
+/// spaces.
 pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
     let mode = std::fs::metadata(path)?.permissions().mode();
     if mode & OTHERS != 0 {

@@ -83,6 +83,10 @@ impl ClusterNode {
     }
 
     /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
+    ///
+    /// # Errors
+    /// `unknown-group`, `not-ready` if the node has no cluster metadata yet, `no-leader`, or the leader's
+    /// reason for having no snapshot. After a timeout, the snapshot may still complete.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
         self.control.metadata.check_group(group)?;
         // The leader gives up first, because it can say that the snapshot is merely unfinished.

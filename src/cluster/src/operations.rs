@@ -36,6 +36,10 @@ impl Operations {
     }
 
     /// Returns the current state of an operation.
+    ///
+    /// # Errors
+    /// `unknown-operation` if the metadata has no operation with this id. Otherwise as for
+    /// [`MetadataStore::read`].
     pub async fn get(&self, id: &str) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let found = metadata.operations.into_iter().find(|operation| operation.id == id);
@@ -43,6 +47,9 @@ impl Operations {
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
+    ///
+    /// # Errors
+    /// As for [`Self::get`]. Reaching the deadline is no error, and neither is an operation that has failed.
     pub async fn wait(&self, id: &str, deadline: Instant) -> Result<Operation> {
         loop {
             let operation = self.get(id).await?;
@@ -107,6 +114,10 @@ impl Operations {
     }
 
     /// Cancels a slot migration, the only kind of operation that can stop between steps.
+    ///
+    /// # Errors
+    /// `unknown-operation`, or `conflict` if the operation is not a running slot migration. Neither is
+    /// applied. Otherwise as for [`MetadataStore::update`].
     pub async fn cancel(&self, id: &str) -> Result<Operation> {
         self.metadata
             .update(|metadata| {
@@ -194,6 +205,9 @@ impl Operations {
     }
 
     /// Returns the recorded admin operations, newest first.
+    ///
+    /// # Errors
+    /// As for [`MetadataStore::read`], above all `no-leader` if the meta group is unavailable.
     pub async fn list(&self) -> Result<Vec<Operation>> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         Ok(metadata.operations)

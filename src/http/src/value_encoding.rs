@@ -1,12 +1,15 @@
 //! Conversion of values between their stored form and the JSON (`/v1/kv`) and raw (`/v1/raw`)
 //! representations.
 //!
-//! | Written as | Stored as | JSON view | Raw view |
-//! |---|---|---|---|
-//! | JSON string, or `text/plain` in UTF-8 | its text, `Text` | string | `text/plain; charset=utf-8` |
-//! | other JSON, or `application/json` | its JSON text, `Json` | that JSON | `application/json` |
-//! | `value_b64`, a Redis command, or no known type | bytes, `Octets` | string, or `value_b64` if not UTF-8 | `application/octet-stream` |
-//! | any other media type, or a JSON string as `application/json` | bytes, `Media` | string, or `value_b64` if not UTF-8 | that type |
+//! - A JSON string, or `text/plain` in UTF-8, is stored as its text (`Text`). The JSON view is a string, and
+//!   the raw view has the type `text/plain; charset=utf-8`.
+//! - Other JSON, or `application/json`, is stored as its JSON text (`Json`). The JSON view is that JSON, and
+//!   the raw view has the type `application/json`.
+//! - A value from `value_b64` or a Redis command, or without a known type, is stored as bytes (`Octets`). The
+//!   JSON view is a string, or `value_b64` if the bytes are not UTF-8. The raw view has the type
+//!   `application/octet-stream`.
+//! - Any other media type, or a JSON string sent as `application/json`, is stored as bytes with that type
+//!   (`Media`). The JSON view is as for `Octets`, and the raw view has the stored type.
 //!
 //! The JSON view adds `content_type` if the value alone would be written back as another type. Bytes are
 //! never parsed to guess a type: the Redis string `123` is the JSON string `"123"`.
@@ -85,6 +88,9 @@ impl HttpValue {
 }
 
 /// Returns the bytes to store for a value given as JSON, and their type.
+///
+/// # Errors
+/// `invalid-value` for a JSON string that is not valid Unicode, such as one with a lone surrogate.
 pub fn json_value(raw: &RawValue) -> Result<(Bytes, Content)> {
     HttpValue::from_json(raw).map(|HttpValue { bytes, content }| (bytes, content))
 }

@@ -74,6 +74,10 @@ pub struct FillLeases<'a> {
 impl FillLeases<'_> {
     /// Reads a key and tries to acquire its fill lease if it is missing or about to expire. Waits if the key
     /// is missing and another reader has the lease.
+    ///
+    /// # Errors
+    /// Those of [`Node::read`], and those of [`Node::write`] for the lease. The latter have no outcome: a
+    /// lease that was granted nevertheless expires.
     pub async fn read_or_fill(
         &self,
         read: Read,
@@ -87,6 +91,9 @@ impl FillLeases<'_> {
 
     /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading
     /// the key, if the caller has done that.
+    ///
+    /// # Errors
+    /// As for [`Self::read_or_fill`].
     pub async fn fill_unless_fresh(
         &self,
         owner: &str,
@@ -170,12 +177,18 @@ impl FillLeases<'_> {
 
     /// Stores a fetched value, unless the key has changed or one of its tags has been invalidated since the
     /// token was issued.
+    ///
+    /// # Errors
+    /// `version-mismatch`, not applied, if the token is no longer valid. Otherwise as for [`Node::write`].
     pub async fn write_filled(&self, set: Set, token: FillToken, deadline: Instant) -> Result<WriteOk> {
         self.write(Fill::value(set, token), deadline).await
     }
 
     /// Deletes a key and caches its absence for `ttl_ms`, or until one of the `tags` is invalidated. With a
     /// token, does so only if the key has not changed since the token was issued.
+    ///
+    /// # Errors
+    /// As for [`Self::write_filled`].
     pub async fn write_absent(
         &self,
         key: &Key,

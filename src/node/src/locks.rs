@@ -82,6 +82,10 @@ pub struct Locks<'a> {
 
 impl Locks<'_> {
     /// Acquires a lock, or extends it for its current owner.
+    ///
+    /// # Errors
+    /// `invalid-value` if the key contains something other than a lock. Otherwise as for [`Node::write`]:
+    /// after an unknown outcome, the owner may hold the lock. A lock that stays busy is no error.
     pub async fn acquire(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
         let LockAcquisition { key, owner, ttl_ms, wait_until } = request.clone();
         let acquire = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
@@ -113,6 +117,10 @@ impl Locks<'_> {
     }
 
     /// Releases a lock. Returns whether `owner` had it.
+    ///
+    /// # Errors
+    /// `invalid-value` if the key contains something other than a lock. Otherwise as for [`Node::write`]:
+    /// after an unknown outcome, the lock may have been released.
     pub async fn release(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
         let release = ReleaseLock { key: key.clone(), owner: owner.to_owned() };
         let result = self.node.write(Command::ReleaseLock(release), deadline).await?;
@@ -123,12 +131,19 @@ impl Locks<'_> {
     }
 
     /// Returns a lock's state, or `None` if it is free.
+    ///
+    /// # Errors
+    /// `invalid-value` if the key contains something other than a lock. Otherwise as for [`Node::read`].
     pub async fn get(&self, key: &Key, deadline: Instant) -> Result<Option<LockInfo>> {
         Ok(self.read_lock(key, deadline).await.map_err(Error::without_outcome)?.1)
     }
 
     /// Executes the commands atomically if the fencing token is still current. Returns the first command's
     /// reply.
+    ///
+    /// # Errors
+    /// `version-mismatch`, not applied, if the lock has expired or has a new owner. A failure to read the
+    /// lock is not applied either. Otherwise as for [`Node::write`].
     pub async fn write_fenced(
         &self,
         commands: Vec<Command>,

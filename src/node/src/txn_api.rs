@@ -32,6 +32,11 @@ impl Node {
 
     /// Latches keys, so that they stay unchanged between a read and [`Self::commit`]. The caller must hold no
     /// other latches.
+    ///
+    /// # Errors
+    /// `timeout` if others keep the keys latched until the deadline, `queue-full` if too many are waiting, or
+    /// `no-leader`, `moving` or `not-ready` if a group is unavailable. The latches that were already acquired
+    /// are released.
     pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
         self.inner.requests.coordinator.latch(keys, deadline).await
     }
@@ -42,6 +47,10 @@ impl Node {
     /// deadlock. With a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead,
     /// and the caller should latch the keys and try again. If a delegated commit is rejected with
     /// `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its own part.
+    ///
+    /// # Errors
+    /// As for [`Self::write`]. After an unknown outcome, the transaction is applied either completely or not
+    /// at all.
     pub async fn commit(
         &self,
         mut txn: Txn,

@@ -232,6 +232,10 @@ impl ChangeStream {
     }
 
     /// Connects if necessary, so that every later change is guaranteed to be delivered.
+    ///
+    /// # Errors
+    /// The cluster's rejection of the watch, or the reason why no node could be reached. The next call
+    /// connects again.
     pub async fn ensure_connected(&mut self) -> Result<(), ClientError> {
         if self.connection.is_none() { self.connect().await } else { Ok(()) }
     }
@@ -295,6 +299,11 @@ impl ChangeStream {
     }
 
     /// Waits for the next raw event, reconnecting as needed.
+    ///
+    /// # Errors
+    /// Any failure to connect before the first event id has arrived, and after that only a failure that is
+    /// not [temporary](ClientError::is_temporary). Also fails if the event for a large value is malformed, or
+    /// the token may not read that value.
     pub async fn receive(&mut self) -> Result<RawEvent, ClientError> {
         loop {
             if let Some(event) = self.try_receive() {

@@ -51,6 +51,11 @@ struct Comparison {
 impl ConsistencyChecks {
     /// Starts a check of all groups, or returns the one that is running. The cluster's status has the result
     /// when it is done.
+    ///
+    /// # Errors
+    /// `no-leader` or `timeout` if the meta group cannot record the operation, or `operation-running` if the
+    /// metadata keeps changing. The check is not started. If the outcome is unknown, the operation may be
+    /// recorded nevertheless.
     pub async fn start(self: &Arc<Self>) -> Result<Operation> {
         let new = self.operations.create(OPERATION_KIND, None, None);
         let recorded = self.node.metadata_store().update(|metadata| {

@@ -48,6 +48,10 @@ pub struct KeyReports {
 
 impl KeyReports {
     /// Returns the `limit` keys with the most recent reads and writes.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet. A node that does not respond only makes the
+    /// report incomplete.
     pub async fn hot_keys(&self, limit: usize) -> Result<KeyReport> {
         let metadata = self.requests.router.require_metadata()?;
         let nodes = metadata.nodes.keys().copied().collect();
@@ -72,6 +76,10 @@ impl KeyReports {
 
     /// Returns the `limit` keys that use the most memory. Shortly before the deadline, returns those found so
     /// far.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet. A group that cannot be searched only makes the
+    /// report incomplete.
     pub async fn big_keys(&self, limit: usize, deadline: Instant) -> Result<KeyReport> {
         let deadline =
             deadline - deadline.saturating_duration_since(Instant::now()) / BIG_KEYS_RESPONSE_DIVISOR;
@@ -113,6 +121,9 @@ impl KeyReports {
 
     /// Returns the recent accesses to a key, summed over its reachable replicas, or `None` if they know of
     /// none.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet, or the key's slot has no owner.
     pub async fn accesses(&self, key: &Key) -> Result<Option<KeyAccesses>> {
         let metadata = self.requests.router.require_metadata()?;
         let group = self.requests.router.group_of(key.slot())?;

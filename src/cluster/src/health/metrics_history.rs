@@ -127,6 +127,10 @@ impl MetricsHistory {
 
     /// Returns the last hour of history of one node, or summed over all nodes, including those that are down
     /// now.
+    ///
+    /// # Errors
+    /// `unknown-node` if `node` is not in the cluster, or `not-ready` if this node has no cluster metadata
+    /// yet.
     pub fn last_hour(&self, node: Option<NodeId>) -> Result<HistoryView> {
         let metadata = self.requests.router.require_metadata()?;
         if let Some(unknown) = node.filter(|node| !metadata.nodes.contains_key(node)) {

@@ -88,7 +88,10 @@ pub(super) fn integer_in(arg: &[u8], range: RangeInclusive<u64>) -> Result<u64, 
     number.filter(|number| range.contains(number)).ok_or_else(|| rejected(&Rejection::NotANumber))
 }
 
-/// Parses an integer that Redis keeps in 32 bits, such as the number of a database, or returns Redis's error.
+/// Parses an integer that Redis keeps in 32 bits, such as the number of a database.
+///
+/// # Errors
+/// Redis's error reply if the argument is not an integer, or does not fit.
 pub fn small_integer(arg: &[u8]) -> Result<i32, Value> {
     i32::try_from(integer(arg)?).map_err(|_| {
         Value::err(format_args!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))

@@ -83,6 +83,10 @@ fn key_name<S: Serializer>(key: &&[u8], serializer: S) -> Result<S::Ok, S::Error
 }
 
 /// Returns an entry as a client parses it from a response, so that `quorate import` can compare the two.
+///
+/// # Errors
+/// If the entry's value is stored as JSON but `serde_json` cannot parse it, for example because it is nested
+/// too deeply.
 pub fn entry_json(entry: &Entry) -> serde_json::Result<serde_json::Value> {
     serde_json::from_slice(&serde_json::to_vec(&EntryDetails::new(entry, 0))?)
 }
@@ -110,6 +114,9 @@ struct ExportedKey<'a> {
 
 /// Appends a key and its entry as JSON, for `quorate export`. The entry's timestamps must be in Unix
 /// milliseconds.
+///
+/// # Errors
+/// If the serialisation of the value fails. `out` may then end with an incomplete object.
 pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_json::Result<()> {
     let collection = entry.content.collection();
     let is_dumped =

@@ -50,6 +50,9 @@ impl Namespaces {
     }
 
     /// Returns the namespaces that have a name, settings or keys.
+    ///
+    /// # Errors
+    /// As for [`Node::count`](crate::Node::count), because the keys of all groups are counted.
     pub async fn list(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
         let counts = self.requests.reader.count(Scope::All, deadline).await?;
         let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
@@ -63,6 +66,9 @@ impl Namespaces {
 
     /// Updates a namespace's settings, creating it if the name is new. Returns the settings once they are in
     /// effect on this node.
+    ///
+    /// # Errors
+    /// As for [`Self::configure`].
     pub async fn change(
         &self,
         name: &str,
@@ -77,7 +83,12 @@ impl Namespaces {
     }
 
     /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is
-    /// one. Nothing changes on failure.
+    /// one.
+    ///
+    /// # Errors
+    /// The error of `change`; `invalid-value` if the name, the database number or the new settings are
+    /// invalid; `conflict` if the name cannot be given to that database, or no database is free. Nothing
+    /// changes in these cases. Otherwise as for [`MetadataStore::update`].
     pub async fn configure(
         &self,
         name: &str,
@@ -105,6 +116,12 @@ impl Namespaces {
     }
 
     /// Removes a namespace: its keys, its own function libraries, its settings, and its name.
+    ///
+    /// # Errors
+    /// `unknown-namespace`, `invalid-value` for `default`, or `conflict` if a user's rules refer to a
+    /// database that can be used again. None of these is applied. If a group is unavailable after the removal
+    /// has begun, the outcome is unknown. Repeat the removal then, with the database number if the name is
+    /// already gone.
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         // The local copy may be stale, and the name's former database may belong to another namespace by now.
         let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;

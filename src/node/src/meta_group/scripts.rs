@@ -40,12 +40,19 @@ impl Scripts {
     }
 
     /// Returns a script that was loaded on any node.
+    ///
+    /// # Errors
+    /// `bad-request` if `sha` is too long for a key, or `no-leader` if the meta group is unavailable.
     pub async fn get(&self, sha: &str) -> Result<Option<Bytes>> {
         Ok(self.metadata.read_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
     /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `user`, unless that ID is
     /// empty.
+    ///
+    /// # Errors
+    /// `too-large` if the script cache or the user's share is full, or `timeout` if other nodes keep loading
+    /// scripts for this user. Neither is applied. Otherwise as for [`MetadataStore::write`].
     pub async fn load(&self, sha: &str, code: Bytes, user: &str) -> Result<()> {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
@@ -113,6 +120,9 @@ impl Scripts {
     }
 
     /// Deletes all scripts.
+    ///
+    /// # Errors
+    /// As for [`MetadataStore::write`]: after an unknown outcome, the scripts may have been deleted.
     pub async fn flush(&self) -> Result<()> {
         match self.metadata.execute(Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::Internal, rejection.to_string())),

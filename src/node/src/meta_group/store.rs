@@ -66,6 +66,10 @@ impl MetadataStore {
     }
 
     /// Reads the current metadata and its version, linearizably.
+    ///
+    /// # Errors
+    /// `no-leader` or `queue-full` if the meta group cannot be read in time, `not-ready` if the cluster is
+    /// still being formed, or `internal` if the metadata cannot be parsed.
     pub async fn read(&self) -> Result<(ClusterMetadata, u64)> {
         let entry = self.read_entry(key()).await?;
         let entry =
@@ -74,6 +78,9 @@ impl MetadataStore {
     }
 
     /// Like [`Self::read`], and then confirms that this node leads `group`.
+    ///
+    /// # Errors
+    /// Those of [`Self::read`], or `no-leader` if a quorum does not confirm the leadership.
     pub async fn read_as_leader(&self, group: &Group) -> Result<(ClusterMetadata, u64)> {
         let read = self.read().await?;
         let confirmed = group.reads().confirm(LeadershipProof::Quorum, Instant::now() + META_TIMEOUT).await;
@@ -99,6 +106,10 @@ impl MetadataStore {
     }
 
     /// Updates the metadata by compare-and-set, retrying from the latest version on conflict.
+    ///
+    /// # Errors
+    /// The error of `change` or of [`Self::read`], or `operation-running` after too many conflicts. Nothing
+    /// is written in these cases. Otherwise as for [`Self::write`], whose outcome may be unknown.
     pub async fn update<T>(
         &self,
         change: impl Fn(&mut ClusterMetadata) -> Result<MetadataChange<T>>,
@@ -120,6 +131,9 @@ impl MetadataStore {
     }
 
     /// Like [`Self::update`], for a change that cannot fail and is always written.
+    ///
+    /// # Errors
+    /// As for [`Self::update`].
     pub async fn modify(&self, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
         self.update(move |metadata| {
             change(metadata);
@@ -129,6 +143,11 @@ impl MetadataStore {
     }
 
     /// Replaces the metadata. Returns `false` if the condition is not met.
+    ///
+    /// # Errors
+    /// `no-leader` or `queue-full`, not applied, if no leader of the meta group accepts the write in time.
+    /// `timeout` or `no-leader` with an unknown outcome if the write was sent but its result is not known by
+    /// then.
     pub async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
         self.write_value(key(), to_json(metadata)?, Content::Json, condition).await
     }
@@ -196,14 +215,20 @@ impl MetadataStore {
         }
     }
 
-    /// Fails with `unknown-group` unless the local copy of the metadata has this group.
+    /// Checks that the local copy of the metadata has this group.
+    ///
+    /// # Errors
+    /// `unknown-group` if it does not, or `not-ready` if there is no local copy yet.
     pub fn check_group(&self, group: GroupId) -> Result<()> {
         let known =
             group == META_GROUP || self.requests.router.require_metadata()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 
-    /// Reads the latest metadata before a change. A failure is reported as not applied.
+    /// Reads the latest metadata before a change.
+    ///
+    /// # Errors
+    /// Those of [`Self::read`], with the outcome *not applied*.
     pub async fn read_for_update(&self) -> Result<ClusterMetadata> {
         Ok(self.read().await.map_err(nothing_written)?.0)
     }
@@ -220,6 +245,9 @@ impl MetadataStore {
 }
 
 /// Returns the metadata in a map of the meta group, or `None` if it has not been written yet.
+///
+/// # Errors
+/// `internal` if the stored metadata cannot be parsed.
 pub fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
     if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
 }

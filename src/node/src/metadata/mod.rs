@@ -308,6 +308,11 @@ impl ClusterMetadata {
     }
 
     /// Checks whether a node with this id and data directory may join.
+    ///
+    /// # Errors
+    /// [`JoinRejection::Removed`] if the id belonged to a removed node, [`JoinRejection::Full`] if a new node
+    /// would exceed the limit, or [`JoinRejection::OtherDisk`] if the id is registered with another data
+    /// directory.
     pub fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), JoinRejection> {
         if self.removed.contains(&node) {
             return Err(JoinRejection::Removed(node));
@@ -320,6 +325,9 @@ impl ClusterMetadata {
     }
 
     /// Adds a node, or updates its addresses.
+    ///
+    /// # Errors
+    /// As for [`Self::admits`]. The metadata is then unchanged.
     pub fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());

@@ -52,6 +52,10 @@ impl Reader {
 
     /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is
     /// local, at any replica.
+    ///
+    /// # Errors
+    /// `no-leader` if no replica serves the read before the deadline, `moving` if the group was removed, or a
+    /// replica's refusal, such as `queue-full`. The error has no outcome.
     pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));

@@ -42,7 +42,8 @@ impl Requests {
             && results[first].is_some()
             && results[last].is_none()
         {
-            // The requests that got nothing of this entry's budget go first in the next one.
+            // Only the first writes completed. Yield before sending the rest, so that other requests, which
+            // got none of this log entry's budget, come first in the next entry.
             yield_now().await;
         }
     }

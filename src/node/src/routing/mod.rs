@@ -210,7 +210,10 @@ impl Router {
         let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
     }
 
-    /// Like [`Self::metadata`], but fails with `not-ready` if there is none.
+    /// Like [`Self::metadata`], for a request that needs the metadata.
+    ///
+    /// # Errors
+    /// `not-ready`, with what the node is waiting for, if no metadata has arrived yet.
     pub fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.metadata().ok_or_else(|| self.no_metadata())
     }
@@ -219,7 +222,10 @@ impl Router {
         Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
     }
 
-    /// Returns the group that owns a slot according to the local slot table, or fails with `not-ready`.
+    /// Returns the group that owns a slot according to the local slot table.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet, or the slot has no owner.
     pub fn group_of(&self, slot: Slot) -> Result<GroupId> {
         self.with_metadata(|metadata| owner_of(metadata, slot))
     }

@@ -101,6 +101,9 @@ pub struct IdentityFile {
 
 impl IdentityFile {
     /// Reads the identity in a data directory. Returns `None` if it has no identity file.
+    ///
+    /// # Errors
+    /// If the file cannot be read or parsed, or has another format version.
     pub fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
         let path = data_dir.join(FILE);
         let read = match fs::read(&path) {
@@ -117,8 +120,11 @@ impl IdentityFile {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Opens or creates the identity file of a data directory. Fails if the directory belongs to another
-    /// node.
+    /// Opens or creates the identity file of a data directory.
+    ///
+    /// # Errors
+    /// If the directory belongs to another node, the directory or the file cannot be created, or
+    /// [`Self::read`] fails.
     pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);
@@ -152,6 +158,10 @@ impl IdentityFile {
 
     /// Binds the disk to a cluster, or updates what it remembers about its cluster. The change is durable on
     /// return.
+    ///
+    /// # Errors
+    /// If the disk belongs to another cluster, or the file cannot be written. The identity in memory is then
+    /// unchanged.
     pub fn set_cluster(&mut self, mut membership: ClusterMembership) -> anyhow::Result<()> {
         if let Some(known) = &self.identity.cluster {
             ensure!(
@@ -167,6 +177,9 @@ impl IdentityFile {
     }
 
     /// Durably assigns the disk to the cluster that a recovery creates.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn begin_recovery(
         &mut self,
         cluster: ClusterMembership,
@@ -176,11 +189,17 @@ impl IdentityFile {
     }
 
     /// Durably records the progress of a recovery or, with `None`, its end.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_recovery(&mut self, recovery: Option<PendingRecovery>) -> anyhow::Result<()> {
         self.set(NodeIdentity { recovery, ..self.identity.clone() })
     }
 
     /// Durably records the end of a group's log before it is cleared.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
@@ -188,6 +207,9 @@ impl IdentityFile {
     }
 
     /// Durably records that a replica has diverged or, with `None`, that it has been cleared.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_diverged(&mut self, group: GroupId, divergence: Option<Divergence>) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.diverged.remove(&group);
@@ -196,16 +218,25 @@ impl IdentityFile {
     }
 
     /// Durably records the configuration that has been applied.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_configured(&mut self, configured: Configured) -> anyhow::Result<()> {
         self.set(NodeIdentity { configured: Some(configured), ..self.identity.clone() })
     }
 
     /// Durably replaces [`NodeIdentity::known_dumps`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_known_dumps(&mut self, known_dumps: BTreeSet<String>) -> anyhow::Result<()> {
         self.set(NodeIdentity { known_dumps, ..self.identity.clone() })
     }
 
     /// Replaces the operator's repairs. The change is durable on return.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
     pub fn set_repairs(&mut self, repairs: ManualRepairs) -> anyhow::Result<()> {
         self.set(NodeIdentity { repairs, ..self.identity.clone() })
     }

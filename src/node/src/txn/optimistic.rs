@@ -103,6 +103,10 @@ impl<'a> OptimisticTxn<'a> {
 
     /// Stages the large values that `commands` set, and makes the commands name them. Of a value that an
     /// earlier attempt has staged, only the changes are sent. Returns the number of chunks.
+    ///
+    /// # Errors
+    /// As for [`Writer::stage`](crate::writes::Writer::stage): no key has changed. `commands` may have lost
+    /// their values, so they must not be committed.
     pub async fn stage(&mut self, commands: &mut [Command]) -> Result<u64> {
         self.coordinator.writer.stage_writes(&mut self.staged, commands, &mut self.deadline).await
     }

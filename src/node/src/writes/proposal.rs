@@ -127,7 +127,7 @@ impl Writer {
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
-            // A transaction does not keep the keys of other groups locked while this one has no leader.
+            // Limit a transaction's search for a leader, because it keeps keys locked in other groups.
             let route_by = match batch.patience {
                 Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),
                 None => deadline,

@@ -67,6 +67,11 @@ impl Drop for Staged {
 
 impl Writer {
     /// Stages all chunks of `writer`, which are encoded off the event loop. Progress extends `deadline`.
+    ///
+    /// # Errors
+    /// The kinds of [`Self::write_group`]; `queue-full` if the group has too many transfers; `timeout` if it
+    /// has aborted this one as stalled; `invalid-value` if it rejects a chunk. Staging changes no key, so the
+    /// outcome is always *not applied*.
     pub async fn stage(
         &self,
         group: GroupId,

@@ -120,7 +120,7 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
     (Value::text(spec.name), map(fields))
 }
 
-/// Describes the arguments as far as the arity and the key positions tell, such as `key arg [arg ...]` for
+/// Describes the arguments as far as the arity and the key positions show, such as `key arg [arg ...]` for
 /// `SET`.
 fn argument_outline(spec: &Spec) -> Value {
     if !spec.subcommands.is_empty() {

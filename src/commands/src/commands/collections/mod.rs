@@ -54,6 +54,9 @@ pub(super) fn find_step(name: &str) -> Option<&'static DataCommand> {
 }
 
 /// Plans a read of a stream's last generated id.
+///
+/// # Errors
+/// The error reply for a key that is too long.
 pub fn last_id(context: &Context, key: &Bytes) -> PlanResult {
     plan("xlast", context, std::slice::from_ref(key))
 }
