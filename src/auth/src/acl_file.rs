@@ -26,7 +26,8 @@ pub enum AclFileError {
 pub fn parse(
     text: &[u8],
     users: &mut Vec<User>,
-    (random, now_ms): (fn() -> u64, u64),
+    random: fn() -> u64,
+    now_ms: u64,
     context: RuleContext<'_>,
 ) -> Result<(), AclFileError> {
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {

@@ -92,7 +92,7 @@ proptest! {
     fn acl_file_and_json_keep_a_user(rules in command_rules()) {
         let original = user("a", &format!("on >x %R~a ~b &c db=1 metrics (~* +select|0) {}", rules.join(" ")));
         let mut parsed = Vec::new();
-        acl_file::parse(original.describe(true).as_bytes(), &mut parsed, (|| 1, 0), CONTEXT).unwrap();
+        acl_file::parse(original.describe(true).as_bytes(), &mut parsed, || 1, 0, CONTEXT).unwrap();
         for command in command_info::every() {
             let allows = |user: &User| user.selectors()[0].allows_command(command, None);
             prop_assert_eq!(allows(&parsed[0]), allows(&original));

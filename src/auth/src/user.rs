@@ -184,7 +184,9 @@ impl User {
     }
 
     fn reset(&mut self, context: RuleContext<'_>) {
-        (self.is_enabled, self.is_unrestricted, self.passwords) = (false, false, Some(Vec::new()));
+        self.is_enabled = false;
+        self.is_unrestricted = false;
+        self.passwords = Some(Vec::new());
         self.selectors = vec![Selector::new(context.has_all_channels)];
         self.rights.clear();
     }

@@ -48,8 +48,8 @@ async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Fail
     let target = nodes.into_iter().find(|view| view.id == node).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))
     })?;
-    let endpoint =
-        parse_endpoint(&target.http).map_err(|error| Failure::error("Invalid node address", error))?;
+    let endpoint = parse_endpoint(&target.http)
+        .map_err(|error| Failure::error("Invalid node address", error.to_string()))?;
     Ok(session.client.for_endpoint(endpoint))
 }
 

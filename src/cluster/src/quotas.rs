@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use quorate_base::task;
 use quorate_group::{FrequencyChunk, Group};
 use quorate_node::Node;
-use quorate_node::memory_shares::Shares;
+use quorate_node::memory_shares::MemoryShares;
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
@@ -35,7 +35,7 @@ impl Quotas {
                 self.node.read_through().configure(metadata);
             }
             let memory_max = self.requests.writer.admission.memory_limits();
-            let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
+            let shares = metadata.as_deref().map(|metadata| MemoryShares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
             let used = self.requests.writer.admission.group_bytes.lock().clone();
             let quotas = shares.map(|shares| shares.local_quotas(&groups, used)).unwrap_or_default();

@@ -404,7 +404,8 @@ impl Rebalancer {
     ///
     /// # Errors
     /// Fails with a conflict if rebalancing is on and would move some of the slots again.
-    pub async fn check_slot_move(&self, (first, last): SlotSpan, to: GroupId) -> Result<()> {
+    pub async fn check_slot_move(&self, span: SlotSpan, to: GroupId) -> Result<()> {
+        let (first, last) = span;
         let metadata = self.metadata.read_for_update().await?;
         // The migration itself reports an unknown group or an invalid range.
         if !metadata.rebalances || !metadata.groups.contains_key(&to) || first > last || last >= SLOTS {
@@ -430,6 +431,10 @@ impl Rebalancer {
     }
 
     /// Marks a node as drained, or clears the mark.
+    ///
+    /// # Errors
+    /// `unknown-node`, or `conflict` for a drain while rebalancing is paused or too few other nodes can take
+    /// the replicas. Neither is applied. Otherwise as for [`MetadataStore::update`].
     pub async fn drain_node(&self, node: NodeId, drained: bool) -> Result<()> {
         self.metadata
             .update(|metadata| {
@@ -464,7 +469,8 @@ impl Rebalancer {
                     set_replication_factor(metadata, factor)?;
                 }
                 if let Some(paused) = settings.paused {
-                    (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
+                    metadata.rebalances = !paused;
+                    metadata.slot_migration_paused = false;
                 }
                 metadata.adds_groups = settings.adds_groups.unwrap_or(metadata.adds_groups);
                 let now = RebalanceSettings {
@@ -479,6 +485,10 @@ impl Rebalancer {
 
     /// Returns whether automatic rebalancing is enabled, and the next planned moves. With a
     /// `replication_factor`, returns the plan for that factor and changes nothing.
+    ///
+    /// # Errors
+    /// `no-leader` or `timeout` if the leader of the meta group, which plans the moves, does not respond.
+    /// `invalid-value` if the replication factor is 0 or exceeds the available nodes.
     pub async fn status(&self, replication_factor: Option<usize>) -> Result<RebalanceView> {
         let request = AdminRequest::Rebalance { replication_factor };
         self.admin.query_leader(META_GROUP, &request).await.map_err(Error::without_outcome)
@@ -575,7 +585,7 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
         let table = metadata.table();
         stuck.extend(metadata.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
     }
-    for (id, group) in placement.groups.iter_mut() {
+    for (id, group) in &mut placement.groups {
         group.is_stuck |= stuck.contains(id);
     }
     if moves_slots { placement.repair() } else { placement.replica_move() }

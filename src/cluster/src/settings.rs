@@ -83,6 +83,10 @@ impl Settings {
     }
 
     /// Returns the value of every setting on every node, and its source.
+    ///
+    /// # Errors
+    /// `not-ready` if this node has no cluster metadata yet. Nodes that do not respond are listed in the
+    /// result.
     pub async fn show(&self) -> Result<SettingsView> {
         let metadata = self.node.requests().router.require_metadata().map_err(Error::without_outcome)?;
         let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
@@ -141,7 +145,7 @@ impl Settings {
         }
         let changes_anything = |metadata: &mut ClusterMetadata| {
             let before = metadata.clone();
-            for change in validated.iter() {
+            for change in &validated {
                 change.apply(metadata);
             }
             *metadata != before

@@ -83,7 +83,7 @@ impl ClusterNode {
         if !config.accepts_peers {
             transport.refuse_peers();
         }
-        let (log, snapshots, loads) = open_stores(&config, in_cluster, progress.clone()).await?;
+        let Stores { log, snapshots, loads } = open_stores(&config, in_cluster, progress.clone()).await?;
         generation.advance();
         let generation = Some(generation);
         let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
@@ -239,6 +239,13 @@ fn snapshot_limits(config: &Config) -> SnapshotLimits {
     }
 }
 
+/// A node's open log and snapshot store.
+struct Stores {
+    log: SharedLog,
+    snapshots: SnapshotStore,
+    loads: SnapshotPreloads,
+}
+
 /// Opens the log and the snapshots.
 ///
 /// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted,
@@ -248,7 +255,7 @@ async fn open_stores(
     config: &Config,
     in_cluster: bool,
     progress: Arc<StartProgress>,
-) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
+) -> anyhow::Result<Stores> {
     let options = log_options(config, boot_id());
     let limits = snapshot_limits(config);
     let data_dir = config.data_dir.clone();
@@ -272,6 +279,6 @@ async fn open_stores(
         anyhow::Ok((snapshots, loads))
     };
     let (log, snapshots) = tokio::join!(log, snapshots);
-    let opened = log?.and_then(|log| snapshots.map(|(snapshots, loads)| (log, snapshots, loads)));
+    let opened = log?.and_then(|log| snapshots.map(|(snapshots, loads)| Stores { log, snapshots, loads }));
     opened.with_context(|| format!("opening {}", config.data_dir.display()))
 }

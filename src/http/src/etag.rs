@@ -109,7 +109,8 @@ fn parse_first(text: &[u8]) -> Option<(EntityTag, &[u8])> {
     };
     let opaque = quoted.strip_prefix(b"\"")?;
     let end = opaque.iter().position(|byte| *byte == b'"')?;
-    let (opaque, rest) = (&opaque[..end], &opaque[end + 1..]);
+    let rest = &opaque[end + 1..];
+    let opaque = &opaque[..end];
     let is_valid = opaque.iter().all(|byte| matches!(byte, 0x21..=0x7e | 0x80..));
     is_valid.then(|| (EntityTag { weak, version: version(opaque) }, rest))
 }

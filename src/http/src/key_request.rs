@@ -191,7 +191,8 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         loaded = results.pop().unwrap_or(Ok(loaded))?;
         if loaded != LoadedKey::Unchanged {
             // A local replica may not have applied the loaded value yet.
-            (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
+            read.consistency = Consistency::Linearizable;
+            read.max_staleness = None;
         }
     }
     let (mut found, lease) = match fill_request {

@@ -172,8 +172,9 @@ impl Importer<'_> {
         let args = self.args;
         // URL credentials are rejected anyway. Mask them first, so a comma cannot split a password.
         let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
-        let endpoints = endpoints
-            .map_err(|error| Failure::usage("Invalid HTTP address of the cluster to import from", error))?;
+        let endpoints = endpoints.map_err(|error| {
+            Failure::usage("Invalid HTTP address of the cluster to import from", error.to_string())
+        })?;
         // Download the backup first, so that the source cluster does not wait for the import.
         let directory = tempfile::tempdir()?;
         let storage = BackupStorage::Dir(directory.path().to_owned());

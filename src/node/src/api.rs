@@ -29,9 +29,9 @@ use crate::read_through::Loaders;
 use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{
-    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, MemoryCharge, Mirror,
-    Namespaces, Node, NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage,
-    Scope, Scripts, UserSettings, Users, Watches, WriteOk,
+    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node,
+    NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts,
+    TransferCharge, UserSettings, Users, Watches, WriteOk,
 };
 
 impl Node {
@@ -102,8 +102,10 @@ impl Node {
         if self.inner.security.clients().is_some() { "https" } else { "http" }
     }
 
-    /// Resolves a namespace name to its id. Fails with `unknown-namespace`, or with `not-ready` if the node
-    /// is not in a cluster.
+    /// Resolves a namespace name to its id.
+    ///
+    /// # Errors
+    /// `unknown-namespace`, or `not-ready` if the node is not in a cluster.
     pub fn namespace(&self, name: &str) -> Result<NamespaceId> {
         let metadata = self.inner.requests.router.require_metadata()?;
         metadata.namespace(name).ok_or_else(|| {
@@ -112,11 +114,32 @@ impl Node {
     }
 
     /// Returns the group that owns a key according to the local slot table.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet, or the key's slot has no owner.
     pub fn group_of(&self, key: &Key) -> Result<GroupId> {
         self.inner.requests.router.group_of(key.slot())
     }
 
     /// Executes one write on the leader of the key's group.
+    ///
+    /// A command that the state machine rejects, for example because its condition is not met, is no error:
+    /// its reply is `Reply::Rejected`.
+    ///
+    /// # Errors
+    /// Check [`Error::outcome`] before retrying, because `timeout` and `no-leader` occur with both outcomes.
+    ///
+    /// If the outcome is *not applied*, the write had no effect and never will have, so it is safe to retry:
+    /// - `rate-limited`, `queue-full`, `quota-exceeded`, `disk-full` or `too-large`: a limit was reached.
+    /// - `no-leader`, `not-ready` or `moving`: no leader that owns the key's slot accepted the write in time.
+    /// - `timeout`: transactions kept the keys locked, or kept changing them, until the deadline.
+    /// - `bad-request`: the command has no key.
+    ///
+    /// If the outcome is *unknown*, the write may have been applied, or may be applied after this call
+    /// returns. Retrying may apply it twice.
+    /// - `timeout` or `no-leader`: the write was sent to a leader, and its result could not be recovered
+    ///   before the deadline.
+    /// - `internal`: a bug, or a malformed response.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
         self.write_many(&[command], deadline).await.swap_remove(0)
     }
@@ -160,6 +183,12 @@ impl Node {
     }
 
     /// Executes one read.
+    ///
+    /// # Errors
+    /// A read changes nothing, so it is always safe to retry. A missing key is no error.
+    /// - `no-leader`, `not-ready`, `moving` or `timeout`: no replica could serve the read in time.
+    /// - `too-stale`: a local read found no replica that is as recent as it requires.
+    /// - `rate-limited`, `queue-full` or `too-large`: a limit was reached.
     pub async fn read(&self, read: Read, deadline: Instant) -> Result<ReadOk> {
         self.read_many(vec![read], deadline).await.swap_remove(0)
     }
@@ -272,17 +301,21 @@ impl Node {
     /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key
     /// has changed and is no longer a collection. Progress extends the deadline. Also returns the charge for
     /// a copy from another node, which the caller keeps for as long as the entry.
+    ///
+    /// # Errors
+    /// `not-ready`, `no-leader` or `moving` if the key's group is unavailable, or `timeout` if the transfer
+    /// from another node fails or stalls.
     pub async fn fetch_collection(
         &self,
         key: &Key,
         version: u64,
         deadline: Instant,
-    ) -> Result<(Option<Entry>, MemoryCharge)> {
+    ) -> Result<(Option<Entry>, TransferCharge)> {
         let requests = &self.inner.requests;
         let mut fetched = None;
         let entry =
             requests.views.fetch_collection(key, version, &mut fetched, &mut Deadline::new(deadline)).await?;
-        let mut charge = requests.router.storage.memory_charge();
+        let mut charge = requests.router.storage.transfer_charge();
         if let Some(fetched) = &mut fetched {
             std::mem::swap(&mut charge, &mut fetched.charge);
         }
@@ -298,17 +331,27 @@ impl Node {
     }
 
     /// Returns whether all the conditions are true at a single, current point in time.
+    ///
+    /// # Errors
+    /// `no-leader` or `queue-full` if a group cannot be read before the deadline, or `not-ready` if the node
+    /// has no cluster metadata yet.
     pub async fn are_unchanged(&self, watched: &[(Key, Condition)], deadline: Instant) -> Result<bool> {
         self.inner.requests.reader.are_unchanged(watched, deadline).await.map_err(Error::without_outcome)
     }
 
-    /// Returns the next page of a scan of a namespace's keys. Fails with `bad-request` if the cursor is
-    /// invalid.
+    /// Returns the next page of a scan of a namespace's keys.
+    ///
+    /// # Errors
+    /// `bad-request` if the cursor is invalid. Otherwise as for [`Self::count`]; the same cursor can be used
+    /// again.
     pub async fn scan(&self, scan: Scan, deadline: Instant) -> Result<ScanPage> {
         self.scan_prefix(scan, &[], deadline).await
     }
 
     /// Returns the next page of a scan like [`Self::scan`], but only with keys that begin with `prefix`.
+    ///
+    /// # Errors
+    /// As for [`Self::scan`].
     pub async fn scan_prefix(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
         let consistency = scan.consistency;
         trace::record_access(AccessKind::Scan, 0, None);
@@ -319,20 +362,32 @@ impl Node {
 
     /// Returns the number of keys in each namespace that has any. Expired keys count until they are removed,
     /// moments later.
+    ///
+    /// # Errors
+    /// `no-leader` or `queue-full` if a group cannot be read before the deadline, `moving` if a slot
+    /// migration lasts until then, or `not-ready` if the node has no cluster metadata yet.
     pub async fn count(&self, scope: Scope, deadline: Instant) -> Result<BTreeMap<NamespaceId, KeyCount>> {
         trace::record_access(AccessKind::Scan, 0, None);
         self.inner.requests.reader.count(scope, deadline).await
     }
 
     /// Removes every key of a namespace, or of all of them. This is atomic in each group, but not across
-    /// groups. If only some groups fail, the outcome is unknown.
+    /// groups.
+    ///
+    /// # Errors
+    /// As for [`Self::write`], from the first group that fails. The outcome is *not applied* only if no slot
+    /// was cleared in any group, and unknown otherwise.
     pub async fn flush(&self, namespace: Option<NamespaceId>, scope: Scope, deadline: Instant) -> Result<()> {
         trace::record_access(AccessKind::Write, 0, None);
         self.inner.requests.flush(namespace, scope, deadline).await
     }
 
-    /// Imports keys from a backup or another store. Their timestamps are Unix time in ms. On failure, some
-    /// keys may have been stored.
+    /// Imports keys from a backup or another store. Their timestamps are Unix time in ms.
+    ///
+    /// # Errors
+    /// The kinds of [`Self::write`], or `invalid-value` if a group rejects a key. Some keys may have been
+    /// stored, so the failure of any group has an unknown outcome. Retrying is safe unless the keys have been
+    /// modified since.
     pub async fn import(
         &self,
         keys: Vec<CopiedKey>,
@@ -343,8 +398,13 @@ impl Node {
         self.inner.requests.import(keys, replaces, deadline).await
     }
 
-    /// Imports one chunk of a large value. The key is written after the last one. Fails with `conflict` if
-    /// the transfer must start again. If the result counts an existing key, no further chunks are needed.
+    /// Imports one chunk of a large value. The key is written after the last one. If the result counts an
+    /// existing key, no further chunks are needed.
+    ///
+    /// # Errors
+    /// `conflict` if the transfer must start again, `invalid-value` for a malformed chunk, or the kinds of
+    /// [`Self::write`]. A failure to stage a chunk is not applied. The last chunk can also fail as
+    /// [`Self::import`] does, with an unknown outcome.
     pub async fn import_chunk(
         &self,
         chunk: ImportChunk,
@@ -356,13 +416,20 @@ impl Node {
     }
 
     /// Applies invalidations. After this returns, no linearizable read sees the invalidated keys. Not atomic
-    /// across groups: if only some groups fail, the outcome is unknown.
+    /// across groups.
+    ///
+    /// # Errors
+    /// As for [`Self::flush`]: if only some groups fail, the outcome is unknown. `queue-full` if a group has
+    /// too many pending invalidations.
     pub async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
         trace::record_access(AccessKind::Write, 0, None);
         self.inner.requests.invalidate(all, deadline).await
     }
 
     /// Returns a random key of a namespace, or `None` if there is none.
+    ///
+    /// # Errors
+    /// As for [`Self::count`].
     pub async fn random_key(
         &self,
         namespace: NamespaceId,

@@ -9,7 +9,7 @@
 //! | Reads and writes | `reads`, `writes` | The batches and proposals of single groups |
 //! | Transactions | `txn` | Cross-group commits and latches |
 //! | Requests | `requests` | Nothing: it divides pipelines among the layers above in this table |
-//! | Features | `meta_group`, `watch`, `locks`, `read_through`, `mirror` and others | The state of one feature each |
+//! | Features | `meta_group`, `watch`, `locks`, `read_through`, `mirror` and others | One feature's state |
 //!
 //! Reads and writes are methods of [`Node`]. It hands out the other components, as in
 //! `node.namespaces().list(deadline)`.
@@ -90,11 +90,11 @@ pub use reads::{KeyCount, Scan, ScanPage, Scope};
 pub use request_types::{Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
 use requests::Requests;
 pub use resp_bridge::{
-    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands, RespBridge,
+    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands, RespBridge,
 };
 use storage::Storage;
 pub use storage::identity::stored_node;
-pub use storage::{MemoryCharge, MemoryUsage};
+pub use storage::{MemoryUsage, TransferCharge};
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
 pub use txn::latch::Latches;

@@ -3,7 +3,7 @@
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
 //! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
 //! share reduces the quotas of the others (`adjust_to_usage`). While its nodes have free memory, a group may
-//! also exceed its share (`Shares::borrowed_quota`).
+//! also exceed its share (`MemoryShares::borrowed_quota`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +26,14 @@ const MEMORY_RESERVE_DIVISOR: u64 = 32;
 const UNLENT_DIVISOR: u64 = 8;
 
 /// The data for computing each group's share of the cluster's memory.
-pub struct Shares<'a> {
+pub struct MemoryShares<'a> {
     metadata: &'a ClusterMetadata,
     slots: BTreeMap<GroupId, u64>,
     /// For each node, the memory available for keys and the number of slots it stores.
     nodes: BTreeMap<NodeId, (u64, u64)>,
 }
 
-impl<'a> Shares<'a> {
+impl<'a> MemoryShares<'a> {
     /// Computes the memory shares. `memory_max` has each node's memory limit, where known.
     pub fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
         let mut slots: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -148,7 +148,7 @@ pub(crate) fn group_quota(
     memory_max: &BTreeMap<NodeId, u64>,
     group: GroupId,
 ) -> Option<u64> {
-    Some(Shares::of(metadata, memory_max).quotas_of(group)?.bytes_max)
+    Some(MemoryShares::of(metadata, memory_max).quotas_of(group)?.bytes_max)
 }
 
 /// Returns the memory available for keys under a node's memory limit, after subtracting the log and the
@@ -175,7 +175,7 @@ mod tests {
         let own = NamespaceSettings { keys_max: Some(1000), ..Default::default() };
         metadata.settings.insert(7, own);
         let memory_max = BTreeMap::from([(1, 4 << 30), (2, 8 << 30), (3, 8 << 30), (4, 8 << 30)]);
-        let shares = Shares::of(&metadata, &memory_max);
+        let shares = MemoryShares::of(&metadata, &memory_max);
         // Each node holds three of the four groups. Group 2 is on the nodes 2, 3 and 4.
         let bytes_max = |group| shares.quotas_of(group).unwrap().bytes_max;
         let third = |memory_max: u64| keys_bytes_max(memory_max) / 3;
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn group_borrows_what_is_free_on_its_fullest_node() {
         let metadata = bootstrap(4, 4).initial_metadata();
-        let shares = Shares::of(&metadata, &(1..=4).map(|node| (node, 1 << 30)).collect());
+        let shares = MemoryShares::of(&metadata, &(1..=4).map(|node| (node, 1 << 30)).collect());
         let lent = keys_bytes_max(1 << 30) - keys_bytes_max(1 << 30) / UNLENT_DIVISOR;
         let quota = |used: [u64; 4]| shares.borrowed_quota(1, &(1..).zip(used).collect());
         // Each node of group 1 has two of the other three.
@@ -220,7 +220,7 @@ mod tests {
     fn metadata_without_settings_disables_eviction() {
         let mut metadata = bootstrap(1, 1).initial_metadata();
         metadata.settings.clear();
-        let shares = Shares::of(&metadata, &BTreeMap::from([(1, 1 << 30)]));
+        let shares = MemoryShares::of(&metadata, &BTreeMap::from([(1, 1 << 30)]));
         assert_eq!(shares.quotas_of(1).unwrap().eviction, EvictionPolicy::None);
     }
 }

@@ -215,6 +215,10 @@ impl Mirror<'_> {
     /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
     /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left
     /// out.
+    ///
+    /// # Errors
+    /// `unknown-namespace`, `bad-key`, or the first error of [`Node::read`]. `too-large` is returned only for
+    /// the first key. Also fails if the namespace for the mirror stamps cannot be created.
     pub async fn states(
         &self,
         namespace: &str,
@@ -259,6 +263,11 @@ impl Mirror<'_> {
     }
 
     /// Applies the states from another cluster that outrank the local ones.
+    ///
+    /// # Errors
+    /// Those of [`Self::states`] and [`Node::write`]; `invalid-value` if a state is rejected; `timeout` if
+    /// concurrent writes keep changing the keys. Each key is merged separately, so others may have been
+    /// applied, whatever the error's outcome. Merging the same states again is safe.
     pub async fn merge(
         &self,
         namespace: &str,
@@ -280,7 +289,7 @@ impl Mirror<'_> {
                     return Err(pair.iter().find_map(|found| found.clone().err()).unwrap_or_else(no_result));
                 };
                 let found = EntryAndStamp { entry, stamp };
-                let (change, stamp) = match decide(&found, &state, (&cluster, from)) {
+                let (change, stamp) = match decide(&found, &state, &cluster, from) {
                     MergeStep::Take(stamp) => (Some(&state), stamp),
                     MergeStep::Stamp(stamp) => (None, stamp),
                     MergeStep::Ignore => {
@@ -289,7 +298,7 @@ impl Mirror<'_> {
                     }
                 };
                 let is_applied = change.is_some();
-                commands.push(command(namespaces, &key, &found, (change, stamp))?);
+                commands.push(command(namespaces, &key, &found, change, stamp)?);
                 tried.push((is_applied, (key, state)));
             }
             states = Vec::new();
@@ -320,8 +329,10 @@ impl Mirror<'_> {
     }
 
     /// Returns the ids of a namespace and of the namespace of its stamps, which is created if necessary.
-    async fn namespace_ids(&self, namespace: &str) -> Result<(NamespaceId, NamespaceId)> {
-        Ok((self.node.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?))
+    async fn namespace_ids(&self, namespace: &str) -> Result<MirrorNamespaces> {
+        let own = self.node.namespace(namespace)?;
+        let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
+        Ok(MirrorNamespaces { own, stamps })
     }
 
     async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
@@ -342,19 +353,28 @@ impl Mirror<'_> {
     async fn read_with_stamps<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
-        (own, stamps): (NamespaceId, NamespaceId),
+        namespaces: MirrorNamespaces,
         part: ValuePart,
         deadline: Instant,
     ) -> Result<Vec<Result<ReadOk>>> {
         let mut reads = Vec::new();
         for key in keys {
-            for (namespace, part) in [(own, part.clone()), (stamps, ValuePart::Full)] {
+            for (namespace, part) in [(namespaces.own, part.clone()), (namespaces.stamps, ValuePart::Full)] {
                 let key = in_namespace(namespace, key)?;
                 reads.push(Read::new(key, Consistency::Linearizable, part));
             }
         }
         Ok(self.node.read_many(reads, deadline).await)
     }
+}
+
+/// The namespaces of mirrored keys.
+#[derive(Debug, Clone, Copy)]
+struct MirrorNamespaces {
+    /// The namespace of the keys themselves.
+    own: NamespaceId,
+    /// The namespace of their mirror stamps.
+    stamps: NamespaceId,
 }
 
 /// How to merge a key's state received from another cluster.
@@ -367,7 +387,7 @@ enum MergeStep {
     Ignore,
 }
 
-fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, (cluster, from): (&Bytes, &Bytes)) -> MergeStep {
+fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, cluster: &Bytes, from: &Bytes) -> MergeStep {
     let here = found.rank(cluster);
     let is_here = found.entry.entry.is_some();
     let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
@@ -400,12 +420,15 @@ fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, (cluster, from): (&B
 /// Returns the transaction that applies a state, or only writes a stamp, provided that the key has not
 /// changed.
 fn command(
-    (own, stamps): (NamespaceId, NamespaceId),
+    namespaces: MirrorNamespaces,
     key: &Bytes,
     found: &EntryAndStamp<'_>,
-    (state, stamp): (Option<&MirroredState>, MirrorStamp),
+    state: Option<&MirroredState>,
+    stamp: MirrorStamp,
 ) -> Result<Command> {
-    let (key, stamp_key, condition) = (in_namespace(own, key)?, in_namespace(stamps, key)?, Condition::None);
+    let own_key = in_namespace(namespaces.own, key)?;
+    let stamp_key = in_namespace(namespaces.stamps, key)?;
+    let condition = Condition::None;
     let entry = match state {
         Some(MirroredState::Entry(_, entry, now_ms)) => Some((entry, *now_ms)),
         Some(_) => None,
@@ -419,16 +442,16 @@ fn command(
     };
     let change = state.map(|_| match entry {
         Some((entry, now_ms)) => {
-            let key = key.clone();
+            let key = own_key.clone();
             let value = entry.value.clone();
             let mut content = entry.content.clone();
             content.shift_field_deadlines(now_ms.cast_signed().saturating_neg());
             let expiry = left_ms.flatten().map_or(Expiry::Never, Expiry::AfterMs);
             Command::Set(Set { key, value, content, expiry, condition })
         }
-        None => Command::Delete(Delete { key: key.clone(), condition }),
+        None => Command::Delete(Delete { key: own_key.clone(), condition }),
     });
-    let watched = vec![(key, found.entry.unchanged()), (stamp_key.clone(), found.stamp.unchanged())];
+    let watched = vec![(own_key, found.entry.unchanged()), (stamp_key.clone(), found.stamp.unchanged())];
     let value = stamp.to_bytes();
     let content = Content::Octets;
     let stamp = Command::Set(Set { key: stamp_key, value, content, expiry, condition });

@@ -46,9 +46,9 @@ impl Node {
             rpc::SCREEN => responder.send(self.inner.requests.coordinator.serve_screen(body)?),
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
-                let request = wire::decode(body, Decoder::value)?;
+                let (id, request) = wire::decode(body, Decoder::value)?;
                 let requests = self.inner.requests.clone();
-                task::spawn(async move { responder.send(requests.views.serve_peer_view(request).await) });
+                task::spawn(async move { responder.send(requests.views.serve_peer_view(id, request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
@@ -126,7 +126,7 @@ impl Node {
     }
 
     fn serve_write(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
-        let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
+        let (trace, rpc::GroupWrite { group, timeout_ms, batch }) = rpc::traced(body, rpc::write)?;
         let requests = self.inner.requests.clone();
         let span = span_of(trace, from)?;
         let work = async move {

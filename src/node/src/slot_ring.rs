@@ -94,18 +94,37 @@ impl Arcs {
     }
 }
 
+/// A migration of slots between two groups.
+#[derive(Debug)]
+pub struct SlotMove {
+    /// The group that owns the slots.
+    pub from: GroupId,
+    /// The group that is to own them.
+    pub to: GroupId,
+    /// The slots to migrate.
+    pub slots: SlotSet,
+}
+
+/// The number of slots that a group has, and the number that it should have.
+#[derive(Clone, Copy)]
+struct SlotShare {
+    group: GroupId,
+    own: usize,
+    share: usize,
+}
+
 impl SlotTable {
     /// Returns the balanced table for exactly these groups that moves the fewest slots.
     pub fn balanced_among(&self, groups: &BTreeSet<GroupId>) -> Self {
         let mut arcs = Arcs((0..SLOTS).map(|slot| self.group_of(slot)).collect());
-        for owner in arcs.0.iter_mut() {
+        for owner in &mut arcs.0 {
             *owner = owner.filter(|owner| groups.contains(owner));
         }
         let shares = self.shares(groups);
-        for &(group, own, share) in &shares {
+        for &SlotShare { group, own, share } in &shares {
             arcs.transfer(Some(group), None, own.saturating_sub(share));
         }
-        for &(group, own, share) in &shares {
+        for &SlotShare { group, own, share } in &shares {
             arcs.transfer(None, Some(group), share.saturating_sub(own));
         }
         Self::from_owners(&arcs.0.into_iter().flatten().collect::<Vec<_>>())
@@ -113,13 +132,16 @@ impl SlotTable {
 
     /// Returns each group with the number of slots it has and the number it should have. If the slots do not
     /// divide evenly, the groups that have most get one more.
-    fn shares(&self, groups: &BTreeSet<GroupId>) -> Vec<(GroupId, usize, usize)> {
+    fn shares(&self, groups: &BTreeSet<GroupId>) -> Vec<SlotShare> {
         let mut own: Vec<_> = groups.iter().map(|&group| (group, self.slots_of(group).len())).collect();
         own.sort_by_key(|&(group, own)| (Reverse(own), group));
         let all = usize::from(SLOTS);
         let count = own.len();
         let share = |rank| all / count + usize::from(rank < all % count);
-        own.into_iter().enumerate().map(|(rank, (group, own))| (group, own, share(rank))).collect()
+        own.into_iter()
+            .enumerate()
+            .map(|(rank, (group, own))| SlotShare { group, own, share: share(rank) })
+            .collect()
     }
 
     /// Returns a copy of the table in which `group` owns these slots.
@@ -128,12 +150,12 @@ impl SlotTable {
         Self::from_owners(&(0..SLOTS).filter_map(owner).collect::<Vec<_>>())
     }
 
-    /// Returns the next migration towards `target` as (source, destination, slots), or `None` if the tables
-    /// are equal.
-    pub fn next_move(&self, target: &Self) -> Option<(GroupId, GroupId, SlotSet)> {
+    /// Returns the next migration towards `target`, or `None` if the tables are equal.
+    pub fn next_move(&self, target: &Self) -> Option<SlotMove> {
         let owners = |slot| self.group_of(slot).zip(target.group_of(slot));
         let (from, to) = (0..SLOTS).filter_map(owners).find(|(from, to)| from != to)?;
-        Some((from, to, (0..SLOTS).filter(|&slot| owners(slot) == Some((from, to))).collect()))
+        let slots = (0..SLOTS).filter(|&slot| owners(slot) == Some((from, to))).collect();
+        Some(SlotMove { from, to, slots })
     }
 
     /// Returns the number of slots whose owner differs in `target`.
@@ -165,7 +187,7 @@ impl SlotTable {
     }
 
     /// Builds a table from ranges in order. Without any range, the table has no owners.
-    pub fn from_ranges(ranges: impl IntoIterator<Item = SlotRange>) -> Result<Self, SlotTableError> {
+    pub(crate) fn from_ranges(ranges: impl IntoIterator<Item = SlotRange>) -> Result<Self, SlotTableError> {
         let mut table = Self::default();
         let mut expected = 0;
         for SlotRange { first, last, group } in ranges {

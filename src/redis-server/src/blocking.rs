@@ -134,7 +134,8 @@ pub(crate) fn after_attempt(
     frame: Frame,
     namespace: NamespaceId,
     previous: Option<BlockedCommand>,
-    (attempted_at, reply): (Instant, Value),
+    attempted_at: Instant,
+    reply: Value,
 ) -> AttemptOutcome {
     let Some(time) = block_timeout(spec, &frame[1..]) else { return AttemptOutcome::Finished(reply) };
     let is_other_type =

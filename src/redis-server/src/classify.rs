@@ -47,7 +47,8 @@ pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
 #[inline(always)]
 pub(crate) fn classify(
     node: &ClusterNode,
-    (spec, arguments): (&Spec, &[Bytes]),
+    spec: &Spec,
+    arguments: &[Bytes],
     plan: &Plan,
     charge: &mut MemoryCharge,
 ) -> Route {

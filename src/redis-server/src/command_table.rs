@@ -199,7 +199,9 @@ mod tests {
         };
         for known in all() {
             assert_matches(known.spec);
-            known.spec.subcommands.iter().for_each(assert_matches);
+            for subcommand in known.spec.subcommands {
+                assert_matches(subcommand);
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
-use quorate_node::{KeyEventBatch, KeyEventPosition};
+use quorate_node::{KeyEventBatch, KeyEventPosition, KeyNotification};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -302,7 +302,7 @@ impl Broker {
             disconnect(self.topics.lock().iter().filter(may_get_key_events));
         }
         let mut last = known.unwrap_or_default().max(batch.previous);
-        for (position, key, (channel, text)) in &batch.events {
+        for KeyNotification { position, key, message: (channel, text) } in &batch.events {
             if *position > last {
                 last = *position;
                 self.publish_key_event(key, channel, text, leads_slots);
@@ -557,7 +557,8 @@ impl Subscriptions {
         Some(self.dequeue(queued))
     }
 
-    fn dequeue(&self, (message, _charge): QueuedMessage) -> PushMessage {
+    fn dequeue(&self, queued: QueuedMessage) -> PushMessage {
+        let (message, _charge) = queued;
         self.mailbox.bytes.fetch_sub(message.queued_bytes(), Relaxed);
         let mut stalled_since = self.mailbox.stalled_since.lock();
         *stalled_since = (!self.messages.is_empty()).then(Instant::now);

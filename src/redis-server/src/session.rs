@@ -391,7 +391,9 @@ impl Session {
                 !topics.is_monitor() && topics.all(|kind, name| may_subscribe(&caller, kind, name))
             };
             if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
-                (self.tracking, self.subscriptions, self.closing) = (None, None, true);
+                self.tracking = None;
+                self.subscriptions = None;
+                self.closing = true;
             }
             if let Some(queue) = &mut self.queue {
                 queue.has_new_rules = true;
@@ -405,7 +407,9 @@ impl Session {
     pub(crate) fn sign_out(&mut self) {
         self.end_transaction();
         self.watched.clear();
-        (self.tracking, self.subscriptions, self.caller) = (None, None, None);
+        self.tracking = None;
+        self.subscriptions = None;
+        self.caller = None;
         *self.client.caller.lock() = None;
     }
 

@@ -8,13 +8,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An equal number of permits for each owner, such as a user.
 #[derive(Debug)]
-pub(crate) struct Shares<K> {
+pub(crate) struct PermitShares<K> {
     permits: usize,
     /// Only the owners that have or await a permit keep their semaphore alive.
     owners: Mutex<BTreeMap<K, Weak<Semaphore>>>,
 }
 
-impl<K: Ord> Shares<K> {
+impl<K: Ord> PermitShares<K> {
     pub(crate) fn new(permits: usize) -> Self {
         Self { permits, owners: Mutex::default() }
     }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn an_owner_that_has_used_its_share_delays_only_itself() {
-        let shares = Shares::new(2);
+        let shares = PermitShares::new(2);
         let mut permits = vec![shares.acquire("a").now_or_never(), shares.acquire("a").now_or_never()];
         assert!(permits.iter().all(Option::is_some));
         assert!(shares.acquire("a").now_or_never().is_none());

@@ -153,7 +153,9 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         })
     };
     match applied {
-        Ok(applied) => build_replies(call, with_rows(&queue.frames, pending), applied, started_ns).await,
+        Ok((replies, time_ms)) => {
+            build_replies(call, with_rows(&queue.frames, pending), replies, time_ms, started_ns).await
+        }
         Err(value) => value,
     }
 }
@@ -234,7 +236,7 @@ impl BatchedExec {
     ) -> Value {
         match result {
             Ok(WriteOk { reply: Reply::Many(replies), time_ms, .. }) => {
-                build_replies(call, self.0, (replies, time_ms), started_ns).await
+                build_replies(call, self.0, replies, time_ms, started_ns).await
             }
             Ok(WriteOk { reply, .. }) => failure_reply(reply),
             Err(error) => errors::to_reply(&error),
@@ -333,7 +335,7 @@ fn plan_one(
     }
     let plan = command.plan(context, arguments)?;
     databases::check_plan(node, context, &plan)?;
-    if !matches!(classify(node, (spec, arguments), &plan, charge), Route::Shared | Route::Blocking) {
+    if !matches!(classify(node, spec, arguments, &plan, charge), Route::Shared | Route::Blocking) {
         return Ok(QueuedReply::Steps);
     }
     match plan {
@@ -434,7 +436,8 @@ fn failure_reply(reply: Reply) -> Value {
 async fn build_replies(
     call: &mut Call<'_>,
     pending: Vec<(Option<usize>, QueuedReply)>,
-    (replies, time_ms): (Vec<Reply>, u64),
+    replies: Vec<Reply>,
+    time_ms: u64,
     started_ns: u64,
 ) -> Value {
     let mut replies = replies.into_iter();

@@ -5,11 +5,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use futures_util::future::BoxFuture;
 use quorate_base::blocking;
 use quorate_cli_base::progress::Counter;
 use quorate_cluster::ClusterNode;
-use quorate_node::storage::free_bytes;
+use quorate_node::storage::{DumpFuture, free_bytes};
 use quorate_state::rdb::FieldTtlUnsupported;
 use tokio::time::Instant;
 
@@ -18,7 +17,7 @@ use super::{Encoder, Export, ExportArgs};
 use crate::program_name;
 
 /// Replaces the dump at `path`, in the oldest format that can hold the data.
-pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> BoxFuture<'static, Result<(), String>> {
+pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
     Box::pin(async move {
         // Only one save runs at a time, and it replaces the file that a crash has left.
         let unfinished = path.with_added_extension("tmp");
@@ -33,10 +32,10 @@ pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> BoxFuture<'static,
             replaced.map_err(|error| {
                 // The file does not exist if creating it has failed.
                 let _ = fs::remove_file(&unfinished);
-                format!("{}: {error:#}", path.display())
+                anyhow!("{}: {error:#}", path.display())
             })
         };
-        blocking::run(finish).await.map_err(|error| error.to_string())?
+        blocking::run(finish).await?
     })
 }
 

@@ -6,19 +6,23 @@ use quorate_util::redact::redact_url;
 pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";
 const PORT_DEFAULT: u16 = 7070;
 
+/// A text that is not the address of a node. The message shows the text without its credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070")]
+pub struct EndpointError(String);
+
 /// Converts `http://HOST[:PORT]`, `HOST:PORT` or `HOST` to `http://HOST:PORT`. `https://` stays.
 ///
 /// # Errors
-/// Returns a sentence for the user if the text is not such an address.
-pub fn parse(text: &str) -> Result<String, String> {
+/// If the text has no host, an invalid port, another scheme, credentials or a path.
+pub fn parse(text: &str) -> Result<String, EndpointError> {
     let text = text.trim();
     let (scheme, authority) = match text.strip_prefix("https://") {
         Some(authority) => ("https", authority),
         None => ("http", text.strip_prefix("http://").unwrap_or(text)),
     };
     let authority = authority.strip_suffix('/').unwrap_or(authority);
-    let wrong =
-        || format!("`{}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070", redact_url(text));
+    let wrong = || EndpointError(redact_url(text));
     let parsed: hyper::http::uri::Authority = authority.parse().map_err(|_| wrong())?;
     let bad_port = parsed.port().is_none() && has_port(authority);
     if parsed.host().is_empty() || authority.contains('@') || bad_port || parsed.port_u16() == Some(0) {

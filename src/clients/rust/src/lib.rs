@@ -56,7 +56,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
-pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
+pub use self::endpoint::{ENDPOINT_DEFAULT, EndpointError, parse as parse_endpoint};
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
 pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
@@ -140,7 +140,7 @@ impl Client {
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let endpoints: Result<Vec<_>, _> =
             options.endpoints.iter().map(|text| parse_endpoint(text)).collect();
-        let endpoints = endpoints.map_err(ClientError::Invalid)?;
+        let endpoints = endpoints.map_err(|error| ClientError::Invalid(error.to_string()))?;
         if endpoints.is_empty() {
             return Err(ClientError::Invalid("no endpoint is configured".into()));
         }

@@ -163,8 +163,25 @@ enum AttemptError {
     Final(ClientError),
 }
 
-/// Reads a response body before a deadline. The error is a human-readable message.
-type ReadBody<T> = fn(ResponseBody, Instant) -> BoxFuture<'static, Result<T, String>>;
+/// Why the body of a response could not be read.
+#[derive(Debug, thiserror::Error)]
+enum BodyError {
+    /// The connection failed, or the body is too large.
+    #[error("{0}")]
+    Failed(Box<dyn std::error::Error + Send + Sync>),
+    #[error("timed out reading the response")]
+    TimedOut,
+}
+
+/// A successful response, and the node that sent it.
+struct Received<T> {
+    endpoint: String,
+    headers: HeaderMap,
+    body: T,
+}
+
+/// Reads a response body before a deadline.
+type ReadBody<T> = fn(ResponseBody, Instant) -> BoxFuture<'static, Result<T, BodyError>>;
 
 impl Client {
     /// Sends a request and reads the entire response.
@@ -172,7 +189,7 @@ impl Client {
     /// # Errors
     /// The cluster's rejection, or the reason why no node could be reached.
     pub async fn call(&self, request: &ApiRequest) -> Result<ApiResponse, ClientError> {
-        let (endpoint, headers, body) =
+        let Received { endpoint, headers, body } =
             self.send_with_retries(request, |body, deadline| Box::pin(read_body(body, deadline))).await?;
         Ok(ApiResponse { headers, body, endpoint })
     }
@@ -182,16 +199,15 @@ impl Client {
     /// # Errors
     /// As for [`Self::call`].
     pub async fn open(&self, request: &ApiRequest) -> Result<ResponseBody, ClientError> {
-        Ok(self.send_with_retries(request, |body, _| Box::pin(ready(Ok(body)))).await?.2)
+        Ok(self.send_with_retries(request, |body, _| Box::pin(ready(Ok(body)))).await?.body)
     }
 
-    /// Tries the nodes in order. Returns the endpoint, the headers and the body (as read by `read`) of the
-    /// first successful response.
+    /// Tries the nodes in order. Returns the first successful response, whose body is read by `read`.
     async fn send_with_retries<T>(
         &self,
         request: &ApiRequest,
         read: ReadBody<T>,
-    ) -> Result<(String, HeaderMap, T), ClientError> {
+    ) -> Result<Received<T>, ClientError> {
         let deadline = Instant::now() + request.timeout.unwrap_or(self.timeout);
         let endpoints = self.router.endpoints(request.key.as_deref());
         let mut rejected = None;
@@ -201,7 +217,7 @@ impl Client {
             let left = deadline.saturating_duration_since(Instant::now());
             let time = attempt_timeout(request, left, endpoints.len() - tried);
             let error = match self.attempt(endpoint, request, time, read).await {
-                Ok((headers, response)) => return Ok((endpoint.clone(), headers, response)),
+                Ok((headers, body)) => return Ok(Received { endpoint: endpoint.clone(), headers, body }),
                 // An earlier attempt whose response was lost may have changed the version.
                 Err(AttemptError::Final(error)) if error.is_version_mismatch() => {
                     return Err(unknown.unwrap_or(error));
@@ -248,20 +264,21 @@ impl Client {
             Err(_) => return Err(lost("timed out waiting for a response".to_owned())),
         };
         let (head, body) = response.into_parts();
+        let unreadable = |error: BodyError| lost(error.to_string());
         if head.status.is_success() {
-            return Ok((head.headers, read(body, deadline).await.map_err(lost)?));
+            return Ok((head.headers, read(body, deadline).await.map_err(unreadable)?));
         }
-        let body = read_body(body, deadline).await.map_err(lost)?;
+        let body = read_body(body, deadline).await.map_err(unreadable)?;
         let problem = ProblemDetails::parse(head.status.as_u16(), &body).with_headers(&head.headers);
         Err(classify_rejection(request, head.status, problem))
     }
 }
 
-async fn read_body(body: ResponseBody, deadline: Instant) -> Result<Bytes, String> {
+async fn read_body(body: ResponseBody, deadline: Instant) -> Result<Bytes, BodyError> {
     match timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("timed out reading the response".to_owned()),
+        Ok(Err(error)) => Err(BodyError::Failed(error)),
+        Err(_) => Err(BodyError::TimedOut),
     }
 }
 

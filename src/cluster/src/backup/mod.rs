@@ -23,8 +23,9 @@ use checkpoint::{PageRequest, page};
 use cut::PausedGroup;
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::key::NUMBERED_NAMESPACES;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, blocking, mutant, task};
+use quorate_common::api_types::SlotRange;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof, ReadIndexError, wire};
 use quorate_node::Node;
@@ -163,7 +164,7 @@ impl Backups {
             versions: checkpoint
                 .spans()
                 .into_iter()
-                .map(|(first, last, group)| SavedSlots {
+                .map(|SlotRange { first, last, group }| SavedSlots {
                     first,
                     last,
                     version: checkpoint.groups[&group].version,
@@ -345,19 +346,19 @@ fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
 
 impl ClusterCheckpoint {
     /// Returns the slot ranges of all groups, sorted by slot.
-    fn spans(&self) -> Vec<(Slot, Slot, GroupId)> {
+    fn spans(&self) -> Vec<SlotRange> {
         let mut spans = Vec::new();
         for (&group, info) in &self.groups {
-            spans.extend(info.slots.iter().map(|&(first, last)| (first, last, group)));
+            spans.extend(info.slots.iter().map(|&(first, last)| SlotRange { first, last, group }));
         }
-        spans.sort_by_key(|(first, ..)| *first);
+        spans.sort_by_key(|span| span.first);
         spans
     }
 
     /// Returns whether every slot has exactly one owner. A migrating slot briefly has none.
     fn has_each_slot_once(&self) -> bool {
         let mut next = 0;
-        for (first, last, _) in self.spans() {
+        for SlotRange { first, last, .. } in self.spans() {
             if first != next {
                 return false;
             }
@@ -382,7 +383,7 @@ impl ClusterCheckpoint {
     /// Sends all pages in order of slot.
     async fn read(self, pages: &mpsc::Sender<Result<BackupPage>>) {
         let mut kept_alive_at = Instant::now();
-        for (first, last, group) in self.spans() {
+        for SlotRange { first, last, group } in self.spans() {
             let mut from = Some(Position::start_of(first));
             while let Some(start) = from {
                 if kept_alive_at.elapsed() >= CHECKPOINT_KEEP_ALIVE_INTERVAL {

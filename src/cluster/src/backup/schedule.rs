@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::stream;
 use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::errors::invalid_value;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::meta_group::store::MetadataChange;
 use quorate_node::metadata::META_GROUP;
@@ -124,7 +123,7 @@ impl Backups {
     /// If the schedule is invalid, or a node cannot write, list, read and delete files in its location.
     pub async fn set_schedule(&self, mut schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
         if let Some(schedule) = &mut schedule {
-            check_schedule(schedule).map_err(invalid_value)?;
+            check_schedule(schedule)?;
             schedule.untested_nodes = self.test_location(&schedule.location).await?;
         }
         let now_ms = wall_ms();

@@ -57,9 +57,9 @@ impl std::fmt::Debug for BackupKeys {
 
 impl OpenBackup {
     async fn new(storage: &BackupStorage, name: &str) -> BackupResult<Self> {
-        let (name, reader) = (name.to_owned(), storage.open(name).await?);
+        let reader = storage.open(name).await?;
         Ok(Self {
-            name,
+            name: name.to_owned(),
             reader,
             frames: BackupReader::default(),
             pages: PageReader::default(),

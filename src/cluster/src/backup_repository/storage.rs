@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use quorate_common::error::Error;
+use quorate_node::errors::invalid_value;
 use quorate_node::metadata::backup_schedule::BackupSchedule;
 use quorate_state::backup::{BackupFrame, BackupReader};
 use quorate_util::redact::{has_credentials, redact_url};
@@ -261,13 +263,14 @@ impl StorageWriter {
 /// Validates a schedule and its location.
 ///
 /// # Errors
-/// A message for the user.
-pub fn check_schedule(schedule: &BackupSchedule) -> Result<(), String> {
-    schedule.check_times()?;
-    let storage = BackupStorage::new(&schedule.location).map_err(|error| error.to_string())?;
+/// `invalid-value` if an interval is out of range, or the location is invalid or a relative path.
+pub fn check_schedule(schedule: &BackupSchedule) -> Result<(), Error> {
+    schedule.check_times().map_err(|error| invalid_value(error.to_string()))?;
+    let storage = BackupStorage::new(&schedule.location).map_err(|error| invalid_value(error.to_string()))?;
     // Any node may take the backup, and each has its own working directory.
     if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
-        return Err(format!("the backup directory must be an absolute path, got {}", schedule.location));
+        let detail = format!("the backup directory must be an absolute path, got {}", schedule.location);
+        return Err(invalid_value(detail));
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ pub async fn save_observed(
     let saved = copy(storage, &mut stream, &mut reader, &mut writing, observe).await;
     let Some((name, writer)) = writing else { return Err(saved.err().unwrap_or_else(interrupted)) };
     match saved {
-        Ok((head, end, bytes)) => {
+        Ok(CompleteStream { head, end, bytes }) => {
             writer.finish().await?;
             Ok(SavedBackup { name, bytes, keys: end.keys, head })
         }
@@ -59,13 +59,20 @@ pub async fn save_observed(
     }
 }
 
+/// A backup stream that was read to its end.
+struct CompleteStream {
+    head: BackupHead,
+    end: BackupEnd,
+    bytes: u64,
+}
+
 async fn copy(
     storage: &BackupStorage,
     stream: &mut (impl Stream<Item = std::io::Result<Bytes>> + Unpin),
     reader: &mut BackupReader,
     writing: &mut Option<(String, StorageWriter)>,
     mut observe: impl FnMut(&BackupFrame),
-) -> BackupResult<(BackupHead, BackupEnd, u64)> {
+) -> BackupResult<CompleteStream> {
     let damaged =
         |error: &dyn std::fmt::Display| BackupStorageError::Cluster(format!("invalid response: {error}"));
     let mut head = None;
@@ -101,7 +108,7 @@ async fn copy(
             }
         }
     }
-    head.zip(end).map(|(head, end)| (head, end, bytes)).ok_or_else(interrupted)
+    head.zip(end).map(|(head, end)| CompleteStream { head, end, bytes }).ok_or_else(interrupted)
 }
 
 fn interrupted() -> BackupStorageError {

@@ -172,6 +172,9 @@ impl Status {
     }
 
     /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
+    ///
+    /// # Errors
+    /// `not-ready` if this node has no cluster metadata yet.
     pub async fn nodes(&self) -> Result<Vec<NodeView>> {
         let metadata = self.requests.router.require_metadata()?;
         let views = metadata.nodes.iter().map(|(&node, record)| self.view_of(node, record));
@@ -202,6 +205,9 @@ impl Status {
     }
 
     /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet. An unreachable group is no error.
     pub async fn groups(&self) -> Result<Vec<GroupView>> {
         let metadata = self.requests.router.require_metadata()?;
         let ids = [META_GROUP].into_iter().chain(metadata.groups.keys().copied());
@@ -232,6 +238,10 @@ impl Status {
     }
 
     /// Returns the state of the whole cluster.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet. Unreachable nodes and groups are reported in the
+    /// result.
     pub async fn cluster(&self) -> Result<ClusterView> {
         let metadata = self.requests.router.require_metadata()?;
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
@@ -241,7 +251,7 @@ impl Status {
         // once.
         let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
         for view in &mut groups {
-            for replica in view.replicas.iter_mut() {
+            for replica in &mut view.replicas {
                 replica.caught_up &= !is_down(replica.node);
             }
         }
@@ -389,7 +399,7 @@ impl Status {
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
         let waiting = self.metadata.get().is_none().then(|| self.storage.describe_wait());
-        let disk = self.disk_check();
+        let disk = self.disk_problem();
         let replicas = &self.storage.replicas;
         let closed =
             replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
@@ -404,7 +414,7 @@ impl Status {
             check("repair", (!repairs.is_empty()).then(|| repairs.join("; ")), "nothing to repair"),
             check(
                 "disk",
-                disk.err(),
+                disk,
                 if self.storage.is_disk_full() { "full, and no other node has space" } else { "writable" },
             ),
             check("tasks", tasks, "all running"),
@@ -427,11 +437,14 @@ impl Status {
         (!dead.is_empty()).then(|| format!("not running: {}; restart the node", dead.join(", ")))
     }
 
-    fn disk_check(&self) -> std::result::Result<(), String> {
-        self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
+    /// Returns why the disk makes this node unready, if it does.
+    fn disk_problem(&self) -> Option<String> {
+        if let Err(error) = self.storage.replicas.deps().log.health() {
+            return Some(error.to_string());
+        }
         // If all disks are full, the nodes still serve reads.
         let full = self.storage.disk.state().full.filter(|_| self.availability.has_peer_with_space());
-        full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
+        full.map(|why| format!("full, writes are refused: {why}"))
     }
 
     pub(crate) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
@@ -444,6 +457,11 @@ impl Status {
 
     /// Returns the state of one group as its leader sees it or, with `local`, as this node's own replica
     /// does.
+    ///
+    /// # Errors
+    /// `unknown-group` if the group does not exist or, with `local`, has no replica here. `not-ready` if the
+    /// node has no cluster metadata yet or, with `local`, its replica awaits repair. `no-leader` or `timeout`
+    /// if this node has no replica and no other replica responds.
     pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
         self.metadata.check_group(group).map_err(Error::without_outcome)?;
         if local {
@@ -454,8 +472,10 @@ impl Status {
     }
 
     /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and
-    /// may be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready`
-    /// outside a cluster.
+    /// may be slightly stale; a node that no longer leads redirects the client.
+    ///
+    /// # Errors
+    /// `not-ready` if the node has no cluster metadata yet.
     pub fn topology(&self) -> Result<Topology> {
         let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
         let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata

@@ -153,7 +153,7 @@ impl AddressDiscovery {
 
     /// Starts using these peer addresses and persists them.
     fn save_addresses(&self, others: Addresses) {
-        for (&node, addr) in others.iter() {
+        for (&node, addr) in &others {
             self.storage.transport.set_peer(node, addr);
         }
         let mut file = self.storage.identity.lock();

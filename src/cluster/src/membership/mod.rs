@@ -304,7 +304,8 @@ impl Membership {
                 continue;
             };
             let record = |operation: &mut Operation| {
-                (operation.transfer, operation.detail) = (Some(own.transfer), own.transfer.to_string())
+                operation.transfer = Some(own.transfer);
+                operation.detail = own.transfer.to_string();
             };
             if let Err(error) = self.operations.refresh(operation, record).await {
                 tracing::debug!(%error, "progress not recorded");
@@ -375,6 +376,12 @@ impl Membership {
     }
 
     /// Removes a node from every group and then from the cluster. This node coordinates the operation.
+    ///
+    /// # Errors
+    /// `unknown-node`; `would-lose-quorum` if the node is the last one, or one of its groups cannot spare it;
+    /// `not-ready` if this node is to be removed and no other can coordinate that. None of these is applied.
+    /// Also fails if a group's leader is unreachable, and as [`MetadataStore::update`] does. Later failures
+    /// are recorded in the operation.
     pub async fn remove_node(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
         let metadata = self.metadata.read_for_update().await?;
         if node == self.storage.id && metadata.nodes.len() > 1 {
@@ -511,6 +518,11 @@ impl Membership {
     }
 
     /// Registers a node before it starts.
+    ///
+    /// # Errors
+    /// `invalid-value` for the id 0 or invalid addresses. `conflict` if the id or an address is in use, the
+    /// id was removed, or the cluster is full. Neither is applied. Otherwise as for
+    /// [`MetadataStore::update`].
     pub async fn add_node(&self, spec: NodeSpec) -> Result<NodeView> {
         let spec_ok =
             spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
@@ -538,6 +550,10 @@ impl Membership {
     }
 
     /// Moves a group's leadership to one of its voters and waits until that voter leads.
+    ///
+    /// # Errors
+    /// `unknown-group`, `no-leader`, or the leader's refusal, for example because `to` is not a voter or is
+    /// lagging. After `timeout` the outcome is unknown: the leadership may still move.
     pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
         self.metadata.check_group(group)?;
         let timeout_ms = millis_until(deadline);

@@ -23,7 +23,7 @@ use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::requests::Requests;
-use quorate_node::slot_ring::SlotTable;
+use quorate_node::slot_ring::{SlotMove, SlotTable};
 use quorate_node::storage::Storage;
 use quorate_state::command::Condition;
 use quorate_state::map::{SlotSet, SlotSpan};
@@ -68,6 +68,11 @@ impl Migration {
     }
 
     /// Starts migrating slots to a group.
+    ///
+    /// # Errors
+    /// `unknown-group`, `invalid-value` for an invalid slot range, or `operation-running` if a slot migration
+    /// is in progress. None of these is applied. Also fails if the meta group cannot record the operation,
+    /// possibly with an unknown outcome. Later failures are recorded in the operation.
     pub async fn move_slots(self: &Arc<Self>, span: SlotSpan, to: GroupId) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&to) {
@@ -121,7 +126,7 @@ impl Migration {
             let (metadata, _) = self.metadata.read().await?;
             let table = metadata.table();
             let target = target(&metadata);
-            let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
+            let Some(SlotMove { from, to, slots }) = table.next_move(&target) else { return Ok(()) };
             let left = table.distance(&target) as u32;
             // A long step may have succeeded after its call timed out.
             if left < left_before {
@@ -137,7 +142,8 @@ impl Migration {
             let record_progress = |operation: &mut Operation| {
                 operation.detail.clone_from(&detail);
                 operation.transfer = Some(transfer);
-                (operation.slots_moved, operation.slots_total) = (Some(moved), Some(moved + left));
+                operation.slots_moved = Some(moved);
+                operation.slots_total = Some(moved + left);
             };
             if !self.operations.refresh(&operation.id, record_progress).await? {
                 return Err(conflict(format!("cancelled; {moved} slots moved")));
@@ -154,7 +160,9 @@ impl Migration {
             }
             match result {
                 Ok((given @ 1.., bytes)) => {
-                    (moved, moved_bytes, since) = (moved + given, moved_bytes + bytes, Instant::now())
+                    moved += given;
+                    moved_bytes += bytes;
+                    since = Instant::now();
                 }
                 Err(error) if since.elapsed() > MIGRATION_TIMEOUT => return Err(error),
                 Ok(_) if since.elapsed() > MIGRATION_TIMEOUT => {

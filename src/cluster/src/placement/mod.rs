@@ -116,8 +116,12 @@ pub(crate) struct Move {
     pub(crate) reason: String,
 }
 
-/// A rule's recommendation for a group: the kind of move, the node, and the reason.
-type Advice = (MoveKind, NodeId, String);
+/// A rule's recommendation for a group.
+struct Advice {
+    kind: MoveKind,
+    node: NodeId,
+    reason: String,
+}
 
 impl MoveKind {
     pub(crate) fn name(self) -> &'static str {
@@ -184,7 +188,7 @@ impl Placement {
 
     fn first(&self, rule: fn(&Self, &PlacedGroup) -> Option<Advice>) -> Option<Move> {
         self.groups.iter().filter(|(_, group)| !group.is_stuck).find_map(|(&id, group)| {
-            let (kind, node, reason) = rule(self, group)?;
+            let Advice { kind, node, reason } = rule(self, group)?;
             Some(Move { kind, group: id, node, reason })
         })
     }
@@ -196,8 +200,7 @@ impl Placement {
     /// Returns the node that should get another replica of a group, or `None` if the group has as many as it
     /// needs or there is no such node.
     pub(crate) fn missing_replica(&self, group: GroupId) -> Option<NodeId> {
-        let (_, node, _) = self.refill(self.groups.get(&group)?)?;
-        Some(node)
+        Some(self.refill(self.groups.get(&group)?)?.node)
     }
 
     pub(crate) fn trust(&self, node: NodeId) -> NodeTrust {
@@ -226,7 +229,7 @@ impl Placement {
     fn node_loads(&self, weights: &BTreeMap<GroupId, u64>) -> BTreeMap<NodeId, u64> {
         let mut loads: BTreeMap<NodeId, u64> = self.nodes.keys().map(|&node| (node, 0)).collect();
         for (id, group) in &self.groups {
-            for &node in group.voters.iter() {
+            for &node in &group.voters {
                 *loads.entry(node).or_default() += weights[id];
             }
         }
@@ -256,7 +259,7 @@ impl Placement {
 
     fn remove_replaced(&self, group: &PlacedGroup) -> Option<Advice> {
         let node = group.voters.iter().copied().find(|&node| self.trust(node) == NodeTrust::Replaced)?;
-        Some((MoveKind::RemoveReplica, node, REJOINED.to_owned()))
+        Some(Advice { kind: MoveKind::RemoveReplica, node, reason: REJOINED.to_owned() })
     }
 
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
@@ -270,7 +273,7 @@ impl Placement {
             working.len(),
             self.voters_target(group)
         );
-        Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
+        Some(Advice { kind: MoveKind::AddReplica, node: self.best_new(&group.voters, &working)?, reason })
     }
 
     /// Returns the node that should get a replica: one in a zone with the fewest `working` replicas,
@@ -293,7 +296,7 @@ impl Placement {
         }
         if let Some(lost) = voters().find(|&node| self.trust(node).is_lost()) {
             let reason = "the node is lost or being drained, and has been replaced";
-            return Some((MoveKind::RemoveReplica, lost, reason.to_owned()));
+            return Some(Advice { kind: MoveKind::RemoveReplica, node: lost, reason: reason.to_owned() });
         }
         // Remove no replica that an operator has chosen, and none while another one may be down.
         if group.manual_voters.is_some() || !voters().all(|node| self.is_stable(node)) {
@@ -307,7 +310,7 @@ impl Placement {
             "the replication factor is {}, so the group can release a replica",
             self.replication_factor
         );
-        Some((MoveKind::RemoveReplica, needed_least, reason))
+        Some(Advice { kind: MoveKind::RemoveReplica, node: needed_least, reason })
     }
 
     /// Returns whether a group is placed automatically and fully replicated, so that a replica can move.
@@ -328,7 +331,11 @@ impl Placement {
         let new = self.best_new(&group.voters, &group.voters)?;
         let after = |gone| self.zone_sharing(voters().filter(move |&node| node != gone).chain([new]));
         let is_better = voters().any(|gone| after(gone) < sharing);
-        is_better.then(|| (MoveKind::AddReplica, new, "replicas of the group share a zone".to_owned()))
+        is_better.then(|| Advice {
+            kind: MoveKind::AddReplica,
+            node: new,
+            reason: "replicas of the group share a zone".to_owned(),
+        })
     }
 
     fn even_out(&self) -> Option<Move> {
@@ -367,7 +374,11 @@ impl Placement {
     fn lead_from_sentinel_master(&self, group: &PlacedGroup) -> Option<Advice> {
         let master = self.sentinel_master?;
         let should_lead = group.leader? != master && group.voters.contains(&master) && self.is_stable(master);
-        should_lead.then(|| (MoveKind::Lead, master, format!("node {master} is the Sentinel master")))
+        should_lead.then(|| Advice {
+            kind: MoveKind::Lead,
+            node: master,
+            reason: format!("node {master} is the Sentinel master"),
+        })
     }
 
     /// Returns leadership transfers that balance the leader load over stable nodes, as far as their replicas
@@ -380,7 +391,7 @@ impl Placement {
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
         let weights = self.weights(|load| load.operations, BUSY_OPERATIONS);
         let mut led: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for (group, leader) in leaders.iter() {
+        for (group, leader) in &leaders {
             *led.entry(*leader).or_default() += weights[group];
         }
         let mut moves = Vec::new();
@@ -388,18 +399,22 @@ impl Placement {
             let leads = |node: NodeId| led.get(&node).copied().unwrap_or(0);
             let candidates = leaders.iter().flat_map(|(&group, &from)| {
                 let voters = self.groups[&group].voters.iter();
-                voters.filter(|&&node| self.is_stable(node)).map(move |&to| (group, from, to))
+                voters.filter(|&&node| self.is_stable(node)).map(move |&to| LeaderTransfer {
+                    group,
+                    from,
+                    to,
+                })
             });
-            let better = candidates
-                .clone()
-                .filter(|&(group, from, to)| is_more_even(leads(from), leads(to), weights[&group]));
-            let best = better.max_by_key(|&(group, from, to)| {
+            let better = candidates.clone().filter(|&LeaderTransfer { group, from, to }| {
+                is_more_even(leads(from), leads(to), weights[&group])
+            });
+            let best = better.max_by_key(|&LeaderTransfer { group, from, to }| {
                 let evenness = evenness(leads(from), leads(to), weights[&group]);
                 (leads(from) - leads(to), evenness, Reverse(group))
             });
-            let direct = best.map(|(group, from, to)| ((group, from, to), from));
+            let direct = best.map(|transfer| (transfer, transfer.from));
             let next = direct.or_else(|| enabling_transfer(&candidates.collect::<Vec<_>>(), leads, &weights));
-            let Some(((group, from, to), busy)) = next else { break };
+            let Some((LeaderTransfer { group, from, to }, busy)) = next else { break };
             let reason = format!(
                 "leader load is {} on node {busy} and {} on node {to}",
                 format_load(leads(busy)),
@@ -414,8 +429,13 @@ impl Placement {
     }
 }
 
-/// A possible leadership transfer: the group, its leader, and the transferee.
-type LeaderTransfer = (GroupId, NodeId, NodeId);
+/// A possible leadership transfer.
+#[derive(Clone, Copy)]
+struct LeaderTransfer {
+    group: GroupId,
+    from: NodeId,
+    to: NodeId,
+}
 
 /// Returns a transfer that gains nothing directly but lets a busy node transfer a leadership next, and that
 /// busy node. This lets load reach a node that shares no group with it.
@@ -426,16 +446,21 @@ fn enabling_transfer(
 ) -> Option<(LeaderTransfer, NodeId)> {
     // For each node, the busiest one that could hand a group to it, and that group's weight.
     let mut givers: BTreeMap<NodeId, (u64, NodeId, u64)> = BTreeMap::new();
-    for &(group, from, to) in transfers.iter().filter(|(_, from, to)| from != to) {
+    for &LeaderTransfer { group, from, to } in
+        transfers.iter().filter(|transfer| transfer.from != transfer.to)
+    {
         let giver = givers.entry(to).or_default();
         *giver = (*giver).max((leads(from), from, weights[&group]));
     }
-    transfers.iter().filter(|(_, from, to)| from != to).find_map(|&(group, from, to)| {
-        let (&(most, busy, next_weight), weight) = (givers.get(&from)?, weights[&group]);
-        let helps =
-            is_more_even(most, leads(to), weight) && is_more_even(most, leads(from) - weight, next_weight);
-        helps.then_some(((group, from, to), busy))
-    })
+    transfers.iter().filter(|transfer| transfer.from != transfer.to).find_map(
+        |&LeaderTransfer { group, from, to }| {
+            let &(most, busy, next_weight) = givers.get(&from)?;
+            let weight = weights[&group];
+            let helps = is_more_even(most, leads(to), weight)
+                && is_more_even(most, leads(from) - weight, next_weight);
+            helps.then_some((LeaderTransfer { group, from, to }, busy))
+        },
+    )
 }
 
 /// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the
@@ -471,7 +496,8 @@ impl Uptime {
     pub(crate) fn record(&mut self, is_up: bool, now_ms: u64) {
         self.failures_ms.retain(|fell_ms| fell_ms + (FLAP_WINDOW.as_millis() as u64) > now_ms);
         if is_up != self.is_up {
-            (self.is_up, self.since_ms) = (is_up, now_ms);
+            self.is_up = is_up;
+            self.since_ms = now_ms;
             self.failures_ms.extend((!is_up).then_some(now_ms));
         }
     }

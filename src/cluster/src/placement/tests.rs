@@ -96,7 +96,7 @@ fn plan_is_complete_and_limited() {
     let mut cluster = placement(&[""; 4], &[&[1, 2, 3][..]; 4]);
     assert_eq!(cluster.repair(), None, "nothing is broken");
     let plan = cluster.clone().plan();
-    for next in plan.iter() {
+    for next in &plan {
         cluster.apply_move(next);
     }
     assert!((1..=4).all(|node| replicas(&cluster, node) == 3), "{plan:?}");
@@ -184,7 +184,7 @@ fn leaders_spread_over_steady_nodes_and_stay_there() {
     assert_eq!(to(&cluster), [2, 2, 2]);
     cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Stable;
     let moves = cluster.leader_moves();
-    for next in moves.iter() {
+    for next in &moves {
         cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node);
     }
     assert_eq!((moves.len(), cluster.leader_moves()), (4, Vec::new()));
@@ -198,7 +198,7 @@ fn leaders_spread_between_nodes_that_share_no_group() {
         group.leader = Some(node);
     }
     let moves = cluster.leader_moves();
-    for next in moves.iter() {
+    for next in &moves {
         cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node);
     }
     let leaders: BTreeSet<_> = cluster.groups.values().map(|group| group.leader).collect();

@@ -13,7 +13,9 @@ async fn reopened_replica_waits_for_a_full_lease() {
     let shortest = 60;
     let lease = 600;
     let single = SingleNode::with(|config| {
-        (config.heartbeat, config.election_min, config.election_max) = (20, shortest, lease);
+        config.heartbeat = 20;
+        config.election_min = shortest;
+        config.election_max = lease;
     })
     .await;
     let host = &single.control().storage.replicas;

@@ -56,7 +56,9 @@ async fn change(node: &ClusterNode, changes: &[(&str, Option<&str>)]) -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn setting_reaches_every_node_and_survives_a_restart() {
     let mut cluster = TestCluster::with(|config| {
-        (config.groups, config.memory_max, config.host.memory_bytes) = (1, 1 << 30, Some(5 << 30));
+        config.groups = 1;
+        config.memory_max = 1 << 30;
+        config.host.memory_bytes = Some(5 << 30);
     })
     .await;
     let refused = change(cluster.at(1), &[("slow-log", Some("7ms")), ("memory-max", Some("5GiB"))]).await;

@@ -18,7 +18,8 @@ use crate::ClusterNode;
 use crate::admin_requests::GroupChange;
 
 fn heals(config: &mut Config) {
-    (config.rebalance, config.replace_after) = (true, 2_000);
+    config.rebalance = true;
+    config.replace_after = 2_000;
 }
 
 fn metadata(node: &ClusterNode) -> Arc<ClusterMetadata> {
@@ -124,7 +125,8 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_meta_group_spreads_over_zones_that_come_later() {
     let mut cluster = TestCluster::with(|config| {
-        (config.rebalance, config.groups) = (true, 1);
+        config.rebalance = true;
+        config.groups = 1;
         config.zone = if config.id == 3 { "b" } else { "a" }.to_owned();
     })
     .await;
@@ -178,7 +180,9 @@ async fn configured_number_of_groups_is_fixed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn interrupted_growth_is_completed() {
     let mut cluster = TestCluster::of(1, |config| {
-        (config.groups, config.replication_factor, config.replace_after) = (0, 1, 2_000);
+        config.groups = 0;
+        config.replication_factor = 1;
+        config.replace_after = 2_000;
     })
     .await;
     cluster.join("").await;

@@ -171,7 +171,9 @@ impl Cluster {
 
     fn step(&mut self) {
         self.now_ns.set(self.now_ns.get() + TIME_SLICE.as_nanos() as u64);
-        self.nodes.iter_mut().for_each(Simulated::step);
+        for node in &mut self.nodes {
+            node.step();
+        }
     }
 
     /// Drives all nodes for this much simulated time.

@@ -13,7 +13,8 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
     let zone_of = |node: NodeId| ZONES[node as usize - 1];
     let mut cluster = TestCluster::of(ZONES.len(), |config| {
         config.zone = zone_of(config.id).to_owned();
-        (config.groups, config.rebalance) = (5, true);
+        config.groups = 5;
+        config.rebalance = true;
     })
     .await;
     for number in 0..KEYS {

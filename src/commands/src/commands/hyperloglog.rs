@@ -46,7 +46,8 @@ fn tau(mut fraction: f64) -> f64 {
     let mut sum = 1.0 - fraction;
     loop {
         let before = sum;
-        (fraction, weight) = (fraction.sqrt(), weight / 2.0);
+        fraction = fraction.sqrt();
+        weight /= 2.0;
         sum -= (1.0 - fraction).powi(2) * weight;
         if fraction == 0.0 || sum == before {
             return if fraction == 0.0 { 0.0 } else { sum / 3.0 };

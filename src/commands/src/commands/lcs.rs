@@ -142,7 +142,8 @@ impl<'a> LcsTable<'a> {
                 }
                 _ => runs.push(LcsMatch { a: i - 1, b: j - 1, len: 1 }),
             }
-            (i, j) = (i - 1, j - 1);
+            i -= 1;
+            j -= 1;
         }
         runs
     }

@@ -78,7 +78,8 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
+    let mirror::NamespaceRequest { name, query, deadline } =
+        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
@@ -98,7 +99,8 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
 }
 
 pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
+    let mirror::NamespaceRequest { name, query, deadline } =
+        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name)?;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;

@@ -82,7 +82,8 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::READ)?;
+    let NamespaceRequest { name: namespace, query, deadline } =
+        parse_namespace_request(&app, &request, KeyAccess::READ)?;
     let only_gone = query.flag("gone")?;
     let requested: StatesRequest = request_body::read_object(&app, request, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
@@ -127,7 +128,8 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 }
 
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (namespace, query, deadline) = parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
+    let NamespaceRequest { name: namespace, query, deadline } =
+        parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
     let counts = if is_mirrored_part(&body) {
@@ -138,13 +140,21 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 
+/// A request for a whole namespace.
+pub(crate) struct NamespaceRequest {
+    /// The namespace's name.
+    pub(crate) name: String,
+    pub(crate) query: Query,
+    pub(crate) deadline: Instant,
+}
+
 /// Parses the namespace, query and deadline of a request, and checks that the caller may replicate it, and
 /// has this access to all of its keys.
 pub(crate) fn parse_namespace_request(
     app: &AppState,
     request: &Request,
     access: KeyAccess,
-) -> Result<(String, Query, Instant)> {
+) -> Result<NamespaceRequest> {
     let name = namespace_name(request)?;
     let query = Query::parse(request.uri().query())?;
     let deadline = query.deadline(app.node.request_timeout())?;
@@ -153,7 +163,7 @@ pub(crate) fn parse_namespace_request(
     caller.check_prefix(if access.writes { "restore" } else { "dump" }, access, namespace, b"")?;
     caller.check_right(Right::Replicate)?;
     app.node.namespace(&name)?;
-    Ok((name, query, deadline))
+    Ok(NamespaceRequest { name, query, deadline })
 }
 
 /// Returns the name of the namespace in a request's path.

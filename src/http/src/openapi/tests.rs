@@ -21,7 +21,11 @@ fn all<'a>(name: &str, value: &'a Value, found: &mut Vec<&'a Value>) {
                 all(name, field, found);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| all(name, item, found)),
+        Value::Array(items) => {
+            for item in items {
+                all(name, item, found);
+            }
+        }
         _ => {}
     }
 }

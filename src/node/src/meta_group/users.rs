@@ -101,8 +101,7 @@ fn fingerprints(users: &[User]) -> BTreeMap<String, String> {
 /// Returns the users of `--acl-users`, `--acl-file` and `--requirepass`.
 fn configured_users(config: &Config, context: RuleContext<'_>) -> anyhow::Result<Vec<User>> {
     let mut users = Vec::new();
-    let mut add =
-        |text: &[u8]| acl_file::parse(text, &mut users, (random::bits64, clock::wall_ms()), context);
+    let mut add = |text: &[u8]| acl_file::parse(text, &mut users, random::bits64, clock::wall_ms(), context);
     if let Some(text) = &config.acl_users {
         add(text.expose().as_bytes()).context("invalid --acl-users")?;
     }
@@ -237,11 +236,19 @@ impl Users {
     }
 
     /// Reads the registry, linearizably.
+    ///
+    /// # Errors
+    /// `no-leader` or `queue-full` if the meta group cannot be read in time.
     pub async fn list(&self) -> Result<UserRegistry> {
         Ok(self.read().await.map_err(Error::without_outcome)?.0)
     }
 
     /// Applies the rules of `ACL SETUSER` to a user, which is created if necessary.
+    ///
+    /// # Errors
+    /// `invalid-value` for an invalid name or rule; `forbidden` if the user has, or would get, a permission
+    /// that `caller` lacks; `conflict` if the registry is full. None of these is applied. Otherwise as for
+    /// [`MetadataStore::update`].
     pub async fn set<R: AsRef<[u8]>>(&self, caller: &User, name: &[u8], rules: &[R]) -> Result<()> {
         let namespace = self.namespace_numbers().await?;
         let has_all_channels = self.authenticator.has_all_channels();
@@ -256,6 +263,11 @@ impl Users {
     }
 
     /// Creates a user with a generated password, which is returned and cannot be read again later.
+    ///
+    /// # Errors
+    /// `conflict` if the name is in use, or `invalid-value` if the rate limit or the expiry is out of range,
+    /// or the rules are missing or set a password. Otherwise as for [`Self::set`]. After an unknown outcome,
+    /// the user may exist although its password is lost.
     pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
         let TokenRequest { name, allow, expires_in, operations_per_second } = request;
         let rules: Vec<&str> = allow.iter().flat_map(|rules| rules.split_ascii_whitespace()).collect();
@@ -291,6 +303,10 @@ impl Users {
     }
 
     /// Deletes the users for which `is_selected` holds, or none of them. Returns their number.
+    ///
+    /// # Errors
+    /// `conflict` if `default` is selected, or `forbidden` if a selected user has a permission that `caller`
+    /// lacks. Neither is applied. Otherwise as for [`MetadataStore::update`].
     pub async fn delete(&self, caller: &User, is_selected: impl Fn(&User) -> bool) -> Result<usize> {
         self.change(|registry| {
             let mut count = 0;
@@ -303,6 +319,10 @@ impl Users {
     }
 
     /// Replaces all users with those of this node's configuration, whose ACL file is read again.
+    ///
+    /// # Errors
+    /// `invalid-value`, not applied, if the ACL file cannot be read or has an invalid line. Otherwise as for
+    /// [`Self::set`].
     pub async fn load_file(&self, caller: &User) -> Result<()> {
         let config = self.config.clone();
         let namespace = self.namespace_numbers().await?;
@@ -314,6 +334,9 @@ impl Users {
     }
 
     /// Writes the users to `file`.
+    ///
+    /// # Errors
+    /// Those of [`Self::list`], or `conflict` if the file cannot be written. The file is replaced atomically.
     pub async fn save_file(&self, file: &Path) -> Result<()> {
         write_file(file.to_owned(), acl_file::format(self.list().await?.for_file())).await
     }

@@ -5,6 +5,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX};
 
+/// Why the intervals or times of a [`BackupSchedule`] are invalid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleTimeError {
+    /// `every_ms` is below the minimum.
+    #[error("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs())]
+    IntervalTooShort,
+    /// `keep_ms` is 0.
+    #[error("the retention period (--keep, keep_ms) must be at least 1 ms, got 0; use a period such as 7d")]
+    ZeroRetention,
+    /// `full_every_ms` is 0.
+    #[error(
+        "the interval between full backups (--full-every, full_every_ms) must be at least 1 ms, got 0; \
+         to take only full backups, set it to half the backup interval"
+    )]
+    ZeroFullInterval,
+    /// An interval or the retention period is above the maximum.
+    #[error("backup intervals and retention must be at most 100 years")]
+    TooLong,
+    /// A field that the cluster sets does not fit into an `i64`.
+    #[error(
+        "since_ms, last_ms, failed_ms or untested_nodes is out of range; omit them, because the cluster \
+         sets them"
+    )]
+    OutOfRange,
+}
+
 /// The schedule of automatic backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -42,26 +68,28 @@ fn default_full_every_ms() -> u64 {
 }
 
 impl BackupSchedule {
-    /// Validates the intervals and times. The error is a message for the user.
-    pub fn check_times(&self) -> Result<(), String> {
+    /// Validates the intervals and times.
+    ///
+    /// # Errors
+    /// The first [`ScheduleTimeError`] that applies. Its message is meant for the user.
+    pub fn check_times(&self) -> Result<(), ScheduleTimeError> {
         let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
         if self.every_ms < shortest {
-            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
+            return Err(ScheduleTimeError::IntervalTooShort);
         }
         if self.keep_ms == 0 {
-            return Err("the retention period (--keep, keep_ms) must be at least 1 ms, got 0; use a period such as 7d".into());
+            return Err(ScheduleTimeError::ZeroRetention);
         }
         if self.full_every_ms == 0 {
-            return Err("the interval between full backups (--full-every, full_every_ms) must be at least 1 ms, got 0; \
-                 to take only full backups, set it to half the backup interval".into());
+            return Err(ScheduleTimeError::ZeroFullInterval);
         }
         let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
         if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
-            return Err("backup intervals and retention must be at most 100 years".into());
+            return Err(ScheduleTimeError::TooLong);
         }
         let times = [self.since_ms, self.last_ms, self.failed_ms];
         if times.iter().flatten().chain(&self.untested_nodes).any(|&number| i64::try_from(number).is_err()) {
-            return Err("since_ms, last_ms, failed_ms or untested_nodes is out of range; omit them, because the cluster sets them".into());
+            return Err(ScheduleTimeError::OutOfRange);
         }
         Ok(())
     }
@@ -135,8 +163,8 @@ mod tests {
             BackupSchedule { location: "/backups".into(), keep_ms, full_every_ms, ..hourly() }.check_times()
         };
         assert_eq!(check(1, 1), Ok(()));
-        assert!(check(0, 1).unwrap_err().contains("keep_ms) must be at least 1 ms, got 0"));
-        assert!(check(1, 0).unwrap_err().contains("full_every_ms) must be at least 1 ms, got 0"));
+        assert!(check(0, 1).unwrap_err().to_string().contains("keep_ms) must be at least 1 ms, got 0"));
+        assert!(check(1, 0).unwrap_err().to_string().contains("full_every_ms) must be at least 1 ms, got 0"));
     }
 
     #[test]

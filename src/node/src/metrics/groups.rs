@@ -121,7 +121,8 @@ struct SeenLeader {
 
 impl LeaderChanges {
     /// Records a group's term and leader. The same leader in a later term counts as a change.
-    pub(crate) fn see(&self, group: GroupId, leadership: (u64, NodeId)) {
+    pub(crate) fn see(&self, group: GroupId, term: u64, leader: NodeId) {
+        let leadership = (term, leader);
         let mut all = self.0.lock();
         let seen = all.entry(group).or_default();
         let changed = seen.last.is_some_and(|last| last != leadership);
@@ -144,10 +145,10 @@ mod tests {
     #[test]
     fn new_term_counts_as_a_change_but_first_leader_does_not() {
         let leaders = LeaderChanges::default();
-        for leadership in [(1, 2), (1, 2), (3, 2), (4, 1)] {
-            leaders.see(7, leadership);
+        for (term, leader) in [(1, 2), (1, 2), (3, 2), (4, 1)] {
+            leaders.see(7, term, leader);
         }
-        leaders.see(8, (1, 1));
+        leaders.see(8, 1, 1);
         let mut scrape = Scrape::default();
         leaders.metrics(&mut scrape);
         let text = scrape.encode();

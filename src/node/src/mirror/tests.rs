@@ -102,7 +102,7 @@ impl OneCluster {
     }
 
     fn take(&mut self, state: &MirroredState, from: &Bytes) {
-        let stamp = match self.found(|found| decide(&found, state, (&self.id, from))) {
+        let stamp = match self.found(|found| decide(&found, state, &self.id, from)) {
             MergeStep::Ignore => return,
             MergeStep::Stamp(stamp) => stamp,
             MergeStep::Take(stamp) => {

@@ -1,7 +1,8 @@
 //! Mirrors the value of one key in parts, so that it may have any size.
 //!
 //! ```text
-//! part    PART_FORMAT u8, transfer id, sequence, size of the value, state without the value, (length, chunk) …
+//! part    PART_FORMAT u8, transfer id, sequence, size of the value, state without the value,
+//!         (length, chunk) …
 //! ```
 //!
 //! The source's leader keeps a copy-on-write clone of the value, and encodes one part for each request. The
@@ -118,7 +119,8 @@ impl ReceivedPart {
         let Some((key, MirroredState::Entry(rank, mut entry, time_ms))) = state else {
             return Err(DecodeError::Invalid("state"));
         };
-        (entry.value, entry.content) = (Bytes::new(), Content::Staged(id));
+        entry.value = Bytes::new();
+        entry.content = Content::Staged(id);
         let mut chunks = Vec::new();
         while input.remaining() > 0 && chunks.len() < STAGED_CHUNKS_IN_FLIGHT {
             chunks.push(input.bytes()?);
@@ -296,14 +298,14 @@ impl Mirror<'_> {
         deleted: Option<KnownDeletion>,
         deadline: Instant,
     ) -> Result<MirroredParts> {
-        let (own, stamps) = self.namespace_ids(namespace).await?;
+        let namespaces = self.namespace_ids(namespace).await?;
         let requests = self.node.inner.requests.clone();
-        let stamp_key = in_namespace(stamps, key)?;
+        let stamp_key = in_namespace(namespaces.stamps, key)?;
         let group = requests.router.group_of(stamp_key.slot())?;
         let start = TransferStart {
             id: TxnId(random::bits128()),
             group,
-            key: in_namespace(own, key)?,
+            key: in_namespace(namespaces.own, key)?,
             stamp_key,
             deleted,
             cluster: self.own_cluster()?.to_vec(),
@@ -355,12 +357,12 @@ impl Mirror<'_> {
         state: &MirroredState,
         deadline: Instant,
     ) -> Result<bool> {
-        let (own, stamps) = self.namespace_ids(namespace).await?;
+        let namespaces = self.namespace_ids(namespace).await?;
         let found =
-            self.read_with_stamps(std::iter::once(key), (own, stamps), ValuePart::Metadata, deadline).await?;
+            self.read_with_stamps(std::iter::once(key), namespaces, ValuePart::Metadata, deadline).await?;
         let found = found.into_iter().collect::<Result<Vec<ReadOk>>>()?;
         let [entry, stamp] = &found[..] else { return Err(no_result()) };
-        let step = decide(&EntryAndStamp { entry, stamp }, state, (&self.own_cluster()?, from));
+        let step = decide(&EntryAndStamp { entry, stamp }, state, &self.own_cluster()?, from);
         Ok(matches!(step, MergeStep::Take(_)))
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use circuit_breaker::Breaker;
 use futures_util::future::join_all;
-use origin::{Fetcher, OriginResponse};
+use origin::{Fetcher, OriginError, OriginResponse};
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
@@ -267,11 +267,10 @@ impl ReadThrough<'_> {
         let Loaders { fetcher, fetch_counts: ended, .. } = self.loaders;
         let until = Instant::now() + loader.settings.timeout();
         let fetched = async {
-            let _permit = loader.permits.acquire().await.map_err(|error| error.to_string())?;
+            let _permit = loader.permits.acquire().await.map_err(OriginError::other)?;
             fetcher.fetch(&loader.settings, key, self.node.config().value_max).await
         };
-        let fetched =
-            timeout_at(until, fetched).await.unwrap_or_else(|_| Err("the origin timed out".to_owned()));
+        let fetched = timeout_at(until, fetched).await.unwrap_or(Err(OriginError::TimedOut));
         let result = match &fetched {
             Ok(response) if response.value.is_some() => 0,
             Ok(_) => 1,
@@ -279,7 +278,7 @@ impl ReadThrough<'_> {
         };
         ended[result].fetch_add(1, Relaxed);
         loader.breaker.lock().record(fetched.is_ok(), Instant::now());
-        fetched.map_err(|why| failed(&why))
+        fetched.map_err(|error| failed(&error.to_string()))
     }
 
     /// Fetches a key under a fill lease, and caches the response if the origin allows it.

@@ -29,17 +29,37 @@ pub(super) struct OriginResponse {
     pub(super) expiry: Option<Expiry>,
 }
 
+/// Why a key could not be fetched from its origin.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OriginError {
+    #[error("the origin responded with {0}")]
+    Status(StatusCode),
+    #[error("the value is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("the origin timed out")]
+    TimedOut,
+    /// The request or the response is invalid, or the connection failed.
+    #[error("{0}")]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl OriginError {
+    pub(super) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Other(Box::new(error))
+    }
+}
+
 impl Fetcher {
     /// Fetches a key from its origin.
     ///
     /// # Errors
-    /// A human-readable reason why the fetch failed.
+    /// If the request fails, the status is not 200, 404 or 410, or the value is too large or invalid.
     pub(super) async fn fetch(
         &self,
         settings: &LoaderSettings,
         key: &Key,
         bytes_max: usize,
-    ) -> Result<OriginResponse, String> {
+    ) -> Result<OriginResponse, OriginError> {
         // The URL of the empty key names something else, such as a list of all resources. So does that of
         // `..`.
         let url = settings.url_of(&encode(key.user_key()));
@@ -49,24 +69,24 @@ impl Fetcher {
             return Ok(OriginResponse { value: None, expiry: Some(Expiry::Default) });
         }
         let request = Request::get(url);
-        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+        let request = request.body(Bytes::new()).map_err(OriginError::other)?;
         let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));
-        let (head, body) = origins.send(request).await.map_err(|error| error.to_string())?.into_parts();
+        let (head, body) = origins.send(request).await.map_err(OriginError::other)?.into_parts();
         let expiry = expiry(&head.headers);
         match head.status {
             StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(OriginResponse { value: None, expiry }),
             StatusCode::OK => {}
-            other => return Err(format!("the origin responded with {other}")),
+            other => return Err(OriginError::Status(other)),
         }
         let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
-                true => format!("the value is larger than {bytes_max} bytes"),
-                false => error.to_string(),
+                true => OriginError::TooLarge(bytes_max),
+                false => OriginError::Other(error),
             }
         });
         let value = body?.to_bytes();
         let content_type = head.headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
-        let content = content_of(content_type, &value).map_err(|error| error.to_string())?;
+        let content = content_of(content_type, &value).map_err(OriginError::other)?;
         Ok(OriginResponse { value: Some((value, content)), expiry })
     }
 }

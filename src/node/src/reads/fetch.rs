@@ -23,7 +23,7 @@ use crate::deadline::Deadline;
 use crate::limits::{FETCH_REPLICA_POLL, FETCH_REPLICA_WAIT_MAX, READ_ATTEMPT_MAX};
 use crate::routing::{Attempt, should_reroute};
 use crate::rpc::{Declined, Forwarded};
-use crate::storage::{Frozen, FrozenView, FrozenViews, MemoryCharge, Purpose};
+use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose, TransferCharge};
 
 /// The collection that a fetch reads.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ type Opened = Option<(Entry, bool)>;
 pub struct Fetched {
     view: ViewReader,
     value: Value,
-    pub(crate) charge: MemoryCharge,
+    pub(crate) charge: TransferCharge,
 }
 
 impl Drop for Fetched {
@@ -61,6 +61,9 @@ impl Views {
 
     /// See [`crate::Node::fetch_collection`]. `previous` keeps the copy, so that the next call transfers only
     /// changes.
+    ///
+    /// # Errors
+    /// As for [`crate::Node::fetch_collection`]. A failed transfer discards `previous`.
     pub async fn fetch_collection(
         &self,
         key: &Key,
@@ -128,7 +131,7 @@ impl Views {
         let read = |input: &mut Decoder| input.option(|input| Ok((map::entry(input)?, input.bool()?)));
         attempt.and_then(|response| {
             let fetched =
-                Fetched { view, value: Value::default(), charge: self.router.storage.memory_charge() };
+                Fetched { view, value: Value::default(), charge: self.router.storage.transfer_charge() };
             Ok((fetched, wire::decode(response, read).map_err(fetch_failed)?))
         })
     }

@@ -49,7 +49,8 @@ impl ReadIndexClient {
     pub(super) async fn read_index(
         &self,
         replica: &Arc<Group>,
-        (leader, is_lease): (NodeId, bool),
+        leader: NodeId,
+        is_lease: bool,
         deadline: Instant,
     ) -> Option<ReadIndex> {
         let add = |reads: &mut WaitingReads| {
@@ -136,7 +137,7 @@ impl Reader {
             return None;
         }
         let started = Instant::now();
-        let read_index = self.read_indexes.read_index(replica, (leader, is_lease), deadline).await?;
+        let read_index = self.read_indexes.read_index(replica, leader, is_lease, deadline).await?;
         if !reads.has_applied(&read_index) {
             Box::pin(timeout_at(deadline, reads.await_read_index(&read_index))).await.ok()?.then_some(())?;
         }

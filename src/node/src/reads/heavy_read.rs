@@ -74,7 +74,8 @@ impl Views {
             Some(DeferredRead::Remote(view)) => view,
             Some(DeferredRead::Call) | None => return Ok(None),
         };
-        let (view, count) = (self.view_reader(view.node, view.id), view.count);
+        let count = view.count;
+        let view = self.view_reader(view.node, view.id);
         Ok(Some(RangeReader { views: self.clone(), view, count, skipped: 0 }))
     }
 

@@ -295,7 +295,7 @@ impl PageBuilder {
     }
 
     fn value_bytes(&self) -> usize {
-        self.rows.iter().filter_map(|(_, entry, _)| Some(entry.as_ref()?.uncompressed_bytes())).sum()
+        self.rows.iter().filter_map(|row| Some(row.entry.as_ref()?.uncompressed_bytes())).sum()
     }
 
     fn finish(self, next: Option<Position>) -> Result<ScanPage, DecodeError> {
@@ -304,10 +304,10 @@ impl PageBuilder {
         // the page.
         let ages: Option<Vec<u64>> = self.read_times.into_iter().map(|(_, age_ms)| age_ms).collect();
         let staleness_ms = ages.and_then(|ages| ages.into_iter().max());
-        let plain = |(key, entry, time_ms): ScannedKey| {
+        let decompress = |ScannedKey { key, entry, time_ms }| {
             Ok(((key, entry.map(Entry::decompressed).transpose()?), time_ms))
         };
-        let rows: Vec<_> = self.rows.into_iter().map(plain).collect::<Result<_, DecodeError>>()?;
+        let rows: Vec<_> = self.rows.into_iter().map(decompress).collect::<Result<_, DecodeError>>()?;
         let (found, times_ms) = rows.into_iter().unzip();
         Ok(ScanPage { found, times_ms, next: next.map_or(0, Position::to_number), time_ms, staleness_ms })
     }
@@ -322,8 +322,14 @@ pub(crate) struct QueryPlan {
     pub(crate) end: Option<Position>,
 }
 
-/// A key of a merged page, its entry, and the group time at which it was read.
-pub(crate) type ScannedKey = (Key, Option<Entry>, u64);
+/// A key of a merged page.
+#[derive(Debug)]
+pub(crate) struct ScannedKey {
+    key: Key,
+    entry: Option<Entry>,
+    /// The group time at which the key was read.
+    time_ms: u64,
+}
 
 impl QueryPlan {
     /// Plans a query. `led` contains the groups that this node leads.
@@ -363,18 +369,18 @@ pub(crate) fn merged(
     limit: usize,
 ) -> (Vec<ScannedKey>, Option<Position>) {
     let mut next = pages.iter().filter_map(|(page, _)| page.next).chain(end).min();
-    let rows = pages
-        .into_iter()
-        .flat_map(|(page, time_ms)| page.found.into_iter().map(move |(key, entry)| (key, entry, time_ms)));
+    let rows = pages.into_iter().flat_map(|(page, time_ms)| {
+        page.found.into_iter().map(move |(key, entry)| ScannedKey { key, entry, time_ms })
+    });
     let mut rows: Vec<ScannedKey> =
-        rows.filter(|(key, ..)| next.is_none_or(|next| Position::of(key) < next)).collect();
-    rows.sort_by_cached_key(|(key, ..)| Position::of(key));
-    if let Some((last, ..)) = rows.get(limit.max(1) - 1) {
+        rows.filter(|row| next.is_none_or(|next| Position::of(&row.key) < next)).collect();
+    rows.sort_by_cached_key(|row| Position::of(&row.key));
+    if let Some(last) = rows.get(limit.max(1) - 1) {
         // Keys that share a position must be on the same page.
-        let last = Position::of(last);
-        let count = rows.partition_point(|(key, ..)| Position::of(key) <= last);
-        if let Some((behind, ..)) = rows.get(count) {
-            next = Some(Position::of(behind));
+        let last = Position::of(&last.key);
+        let count = rows.partition_point(|row| Position::of(&row.key) <= last);
+        if let Some(behind) = rows.get(count) {
+            next = Some(Position::of(&behind.key));
         }
         rows.truncate(count);
     }

@@ -113,7 +113,7 @@ async fn refresh(read_indexes: &ReadIndexClient, replica: &Arc<Group>, within: D
             replica.reads().read_index(false).await.ok()?
         } else {
             read_indexes
-                .read_index(replica, (replica.status().leader()?, false), Instant::now() + within)
+                .read_index(replica, replica.status().leader()?, false, Instant::now() + within)
                 .await?
                 .index
         };

@@ -116,7 +116,7 @@ impl Views {
     }
 
     /// Returns the response to a peer's `FROZEN_VIEW` request.
-    pub(crate) async fn serve_peer_view(&self, (id, request): (u64, ViewRequest)) -> Bytes {
+    pub(crate) async fn serve_peer_view(&self, id: u64, request: ViewRequest) -> Bytes {
         rpc::put_forwarded(&self.serve_view(id, request).await, |out, bytes| put_bytes(out, bytes))
     }
 

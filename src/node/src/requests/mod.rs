@@ -43,9 +43,9 @@ impl Requests {
         let router = Arc::new(Router::new(storage));
         let reader = Arc::new(Reader::new(router.clone()));
         let views = Arc::new(Views { router: router.clone() });
-        let decisions = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
-        let writer = Writer::new(router.clone(), decisions.0.clone());
-        let resolver = Arc::new(Resolver::new(writer.clone(), decisions));
+        let (decisions_tx, decisions_rx) = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
+        let writer = Writer::new(router.clone(), decisions_tx.clone());
+        let resolver = Arc::new(Resolver::new(writer.clone(), decisions_tx, decisions_rx));
         let coordinator =
             Arc::new(Coordinator::new(reader.clone(), views.clone(), writer.clone(), resolver.clone()));
         Arc::new(Self {

@@ -38,9 +38,29 @@ pub struct JsonCommands {
 /// A channel, and a message for its subscribers.
 pub type ChannelMessage = (Bytes, Bytes);
 
-/// Orders the keyspace notifications of a group: the term and the index of a log entry, and a number within
-/// it. It is the same on all replicas.
-pub type KeyEventPosition = (u64, u64, u32);
+/// Orders the keyspace notifications of a group. It is the same on all replicas.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+pub struct KeyEventPosition {
+    /// The term of the log entry that caused the notification.
+    pub term: u64,
+    /// The index of that entry.
+    pub index: u64,
+    /// The notification's number within the entry.
+    pub number: u32,
+}
+
+/// One keyspace notification.
+#[derive(Debug, Clone)]
+pub struct KeyNotification {
+    /// Its position among the notifications of its group.
+    pub position: KeyEventPosition,
+    /// The key that it is about.
+    pub key: Key,
+    /// The channel and the text to publish.
+    pub message: ChannelMessage,
+}
 
 /// Consecutive keyspace notifications of one group. A new leader may repeat some that its predecessor has
 /// sent.
@@ -53,7 +73,7 @@ pub struct KeyEventBatch {
     /// Whether no node has received that notification.
     pub is_after_loss: bool,
     /// The notifications. Only subscribers that may read its key receive one.
-    pub events: Vec<(KeyEventPosition, Key, ChannelMessage)>,
+    pub events: Vec<KeyNotification>,
 }
 
 /// The operations that the RESP server provides to the node.

@@ -13,7 +13,8 @@ use quorate_group::{Batch, wire};
 use quorate_net::transport::Service;
 use serde::{Deserialize, Serialize};
 
-pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
+pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response};
+pub(crate) use read::{read, response};
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
 pub const PROBE: Service = 16;
@@ -63,6 +64,9 @@ pub fn json<T: Serialize>(value: &T) -> Bytes {
 }
 
 /// Decodes a JSON message.
+///
+/// # Errors
+/// [`DecodeError::Invalid`] if the body is not the JSON of a `T`.
 pub fn from_json<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<T, DecodeError> {
     serde_json::from_slice(body).map_err(|_| DecodeError::Invalid("JSON message"))
 }
@@ -109,14 +113,22 @@ pub(crate) fn put_write(
     })
 }
 
-pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
+/// A batch that another node has forwarded to the leader of a group.
+#[derive(Debug, PartialEq)]
+pub(crate) struct GroupWrite {
+    pub(crate) group: GroupId,
+    pub(crate) timeout_ms: u64,
+    pub(crate) batch: Batch,
+}
+
+pub(crate) fn write(input: &mut Decoder) -> Result<GroupWrite, DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
     let (request_starts, tag, patience, is_round) = input.value()?;
     let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_patience(patience);
     batch.request_starts = request_starts;
     batch.tag = tag;
     batch.is_round = is_round;
-    Ok((group, timeout_ms, batch.with_replication(replication)))
+    Ok(GroupWrite { group, timeout_ms, batch: batch.with_replication(replication) })
 }
 
 /// Encodes the response to a forwarded request. `put` encodes a successful result.

@@ -75,7 +75,7 @@ pub fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> 
 }
 
 /// Decodes a read request.
-pub fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
+pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     let (group, consistency, timeout_ms) = input.value()?;
     let query = match input.u8()? {
         0 => GroupQuery::Keys(
@@ -115,7 +115,7 @@ pub fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: 
 }
 
 /// Decodes the response to a read request.
-pub fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
+pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
     let (staleness_ms, time_ms, revision, last_commit) = input.value()?;
     let output = match input.u8()? {
         0 => QueryOutput::Keys((0..input.count()?).map(|_| lookup(input)).collect::<Result<_, _>>()?),

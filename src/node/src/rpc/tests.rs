@@ -192,11 +192,13 @@ proptest! {
         let id = ProposalId { sender: Sender { node: 3, incarnation: timeout_ms }, sequence };
         let tag = ProposalTag { id, acknowledged_below: sequence / 2, acknowledged: vec![sequence / 3] };
         let mut batch = Batch::received(commands, count);
-        (batch.tag, batch.request_starts) = (Some(tag), vec![count / 2]);
+        batch.tag = Some(tag);
+        batch.request_starts = vec![count / 2];
         for trace in [None, Some(RequestTrace::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
             let body = rpc::put_write(group, timeout_ms, &batch, trace.as_deref());
             let message = trace.map(|trace| trace.message());
-            prop_assert_eq!(rpc::traced(body, rpc::write), Ok((message, (group, timeout_ms, batch.clone()))));
+            let write = rpc::GroupWrite { group, timeout_ms, batch: batch.clone() };
+            prop_assert_eq!(rpc::traced(body, rpc::write), Ok((message, write)));
         }
     }
 

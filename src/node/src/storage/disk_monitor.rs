@@ -171,15 +171,12 @@ impl DiskMonitor {
         self.admissible_bytes.load(Ordering::Relaxed) >= bytes as i64
     }
 
-    /// Checks that the data directory exists. Writes to its open files would not reveal its loss.
-    fn check_data_dir(&self) -> Result<(), String> {
+    /// Returns a message if the data directory is gone. Writes to its open files would not reveal its loss.
+    fn data_dir_loss(&self) -> Option<String> {
         let dir = self.dir.display();
-        match IdentityFile::is_gone(&self.dir) {
-            true => Err(format!(
-                "the data directory {dir} was removed or unmounted: its data would be lost on restart"
-            )),
-            false => Ok(()),
-        }
+        IdentityFile::is_gone(&self.dir).then(|| {
+            format!("the data directory {dir} was removed or unmounted: its data would be lost on restart")
+        })
     }
 
     /// Refuses a write that the shortage does not allow. `adds_data` is called only if there is one.
@@ -306,13 +303,13 @@ impl Storage {
         let mut checks_without_dir = 0;
         loop {
             self.poll_disk();
-            let failed =
-                deps.log.health().map_err(|error| format!("the log cannot be written any more: {error}"));
+            let log_failure =
+                deps.log.health().err().map(|error| format!("the log cannot be written any more: {error}"));
             // Require two consecutive failures, and skip the check while the identity file is being replaced:
             // some network file systems briefly show neither the old nor the new file.
-            let dir = self.identity.try_lock().map_or(Ok(()), |_unchanged| self.disk.check_data_dir());
-            checks_without_dir = if dir.is_err() { checks_without_dir + 1 } else { 0 };
-            if let Err(why) = failed.and(if checks_without_dir > 1 { dir } else { Ok(()) }) {
+            let dir_loss = self.identity.try_lock().and_then(|_unchanged| self.disk.data_dir_loss());
+            checks_without_dir = if dir_loss.is_some() { checks_without_dir + 1 } else { 0 };
+            if let Some(why) = log_failure.or(dir_loss.filter(|_| checks_without_dir > 1)) {
                 self.log_failed.store(true, Ordering::Release);
                 self.fail(why);
                 return;

@@ -5,12 +5,12 @@ mod disk_usage;
 mod frozen_views;
 mod generation;
 pub mod identity;
-mod memory_charge;
 mod replica_registry;
 mod saves;
 pub mod snapshot_policy;
 pub(crate) mod snapshot_repair;
 mod snapshot_scheduler;
+mod transfer_charge;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,6 @@ pub use disk_usage::{free_bytes, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub use generation::Generation;
 pub use identity::{ClusterMembership, Configured, IdentityFile, NodeIdentity, PendingRecovery};
-pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::online::{self, Capacity, Overrides};
@@ -33,9 +32,10 @@ use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
 use saves::Saves;
-pub use saves::{SaveError, SaveStatus, dump_fingerprint};
+pub use saves::{DumpFuture, SaveError, SaveStatus, dump_fingerprint};
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
+pub use transfer_charge::TransferCharge;
 
 use crate::limits::{HEAP_WAIT_MAX, HEAP_WAIT_POLL};
 use crate::metadata::META_GROUP;
@@ -101,7 +101,7 @@ pub struct Storage {
     map_bytes: AtomicU64,
     /// The highest value of `memory` so far.
     peak_bytes: AtomicU64,
-    /// The sum of all [`MemoryCharge`]s.
+    /// The sum of all [`TransferCharge`]s.
     charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub log_failed: AtomicBool,
@@ -193,7 +193,10 @@ impl Storage {
         self.identity.lock().identity.recovery.clone()
     }
 
-    /// Returns this node's replica of a group, or the error that explains why it has none.
+    /// Returns this node's replica of a group.
+    ///
+    /// # Errors
+    /// `not-ready` if the replica is closed until it is repaired, or `unknown-group` if this node has none.
     pub fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
             if let Some(why) = self.replicas.why_kept_closed(group) {
@@ -224,8 +227,8 @@ impl Storage {
     }
 
     /// Returns a charge of 0 bytes.
-    pub(crate) fn memory_charge(&self) -> MemoryCharge {
-        MemoryCharge::new(self.charged_bytes.clone())
+    pub(crate) fn transfer_charge(&self) -> TransferCharge {
+        TransferCharge::new(self.charged_bytes.clone())
     }
 
     /// Measures the memory that counts towards the node's limit, and returns it in bytes.
@@ -353,8 +356,8 @@ impl Storage {
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.
     pub fn watch_replicas(&self) {
         for group in self.replicas.all() {
-            if let Some(leadership) = group.status().leadership_seen() {
-                self.leader_changes.see(group.id(), leadership);
+            if let Some((term, leader)) = group.status().leadership_seen() {
+                self.leader_changes.see(group.id(), term, leader);
             }
             // `watch_disk` reports a failed log with more detail.
             if let Some(why) = group.status().failure().filter(|_| self.replicas.deps().log.health().is_ok())

@@ -16,6 +16,9 @@ use tokio::time::Instant;
 
 use crate::Storage;
 
+/// Writes the dump of a save.
+pub type DumpFuture = BoxFuture<'static, anyhow::Result<()>>;
+
 /// Why a save did not happen, or not completely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SaveError {
@@ -91,7 +94,7 @@ impl Storage {
     /// [`SaveError::InProgress`] if a save is running.
     pub fn start_save(
         self: &Arc<Self>,
-        dump: Option<BoxFuture<'static, Result<(), String>>>,
+        dump: Option<DumpFuture>,
     ) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
         let oldest_ms = self.oldest_snapshot_ms();
         let mut saves = self.saves.lock();
@@ -107,15 +110,18 @@ impl Storage {
         Ok(async { result.await.unwrap_or(Err(SaveError::Stopped)) })
     }
 
-    async fn save(&self, dump: Option<BoxFuture<'static, Result<(), String>>>) -> Result<(), SaveError> {
+    async fn save(&self, dump: Option<DumpFuture>) -> Result<(), SaveError> {
         let mut result = Ok(());
         for replica in self.replicas.all() {
             let taken = self.take_snapshot(&replica).await;
-            result = result.and(taken.map_err(|reason| SaveError::Snapshot { group: replica.id(), reason }));
+            result = result.and(
+                taken.map_err(|error| SaveError::Snapshot { group: replica.id(), reason: error.to_string() }),
+            );
         }
         if let Some(dump) = dump
-            && let Err(reason) = dump.await
+            && let Err(error) = dump.await
         {
+            let reason = error.to_string();
             tracing::error!(reason, "the dump was not written");
             result = Err(SaveError::Dump(reason));
         }

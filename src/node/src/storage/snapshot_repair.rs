@@ -40,7 +40,7 @@ impl Storage {
                 Ok(()) => return self.repaired.notify_one(),
                 Err(error) => format!("its snapshot exists but cannot be opened: {error:#}"),
             },
-            Err(tried) => tried,
+            Err(error) => error.to_string(),
         };
         if self.replicas.record_repair_attempt(need.group, tried.clone()) {
             tracing::warn!(group = need.group, tried, "group not repaired yet");
@@ -48,7 +48,7 @@ impl Storage {
     }
 
     /// Ensures that the group's current snapshot is intact and recent enough, or returns why that failed.
-    async fn ensure_snapshot(&self, need: &NeedsSnapshot) -> Result<(), String> {
+    async fn ensure_snapshot(&self, need: &NeedsSnapshot) -> anyhow::Result<()> {
         if self.has_adopted(need) {
             return Ok(());
         }
@@ -63,13 +63,8 @@ impl Storage {
                 Err(error) => refusals.push(format!("node {node}: {error:#}")),
             }
         }
-        Err(if refusals.is_empty() {
-            "no peer is known to fetch a snapshot \
-            from"
-                .to_owned()
-        } else {
-            refusals.join(", ")
-        })
+        anyhow::ensure!(!refusals.is_empty(), "no peer is known to fetch a snapshot from");
+        Err(anyhow::Error::msg(refusals.join(", ")))
     }
 
     /// Returns whether an earlier attempt installed a snapshot but then failed to open the group.

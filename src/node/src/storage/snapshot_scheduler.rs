@@ -108,7 +108,8 @@ impl Snapshots {
     pub fn failed(&self, group: GroupId) -> u32 {
         let mut all = self.taken.lock();
         let Some(taken) = all.get_mut(&group) else { return 0 };
-        (taken.at, taken.failures) = (Instant::now(), taken.failures.saturating_add(1));
+        taken.at = Instant::now();
+        taken.failures = taken.failures.saturating_add(1);
         taken.failures
     }
 
@@ -189,7 +190,8 @@ impl Storage {
                 written - written_before,
                 self.config().snapshot_rate,
             );
-            (measured_at, written_before) = (now, written);
+            measured_at = now;
+            written_before = written;
             let policy = self.snapshot_policy();
             let headroom_bytes = self.disk.state().log_headroom_bytes;
             for group in self.replicas.all() {
@@ -260,9 +262,9 @@ impl Storage {
     }
 
     /// Takes a snapshot of a replica. The error says why there is none.
-    pub(super) async fn take_snapshot(&self, group: &Group) -> Result<(), String> {
+    pub(super) async fn take_snapshot(&self, group: &Group) -> anyhow::Result<()> {
         if let Some(generation) = self.generation.clone() {
-            blocking::run(move || generation.advance()).await.map_err(|error| error.to_string())?;
+            blocking::run(move || generation.advance()).await?;
         }
         let started = Instant::now();
         let map_bytes = group.map().read().bytes();
@@ -273,7 +275,7 @@ impl Storage {
             Ok(_) => self.snapshots.succeeded(group.id(), started.elapsed(), map_bytes),
             Err(error) => {
                 let failures = self.snapshots.failed(group.id());
-                tracing::warn!(group = group.id(), error, failures, "no snapshot taken");
+                tracing::warn!(group = group.id(), error = error.to_string(), failures, "no snapshot taken");
             }
         }
         result.map(drop)
@@ -331,7 +333,7 @@ fn grown(before: &BTreeMap<GroupId, u64>, now: &BTreeMap<GroupId, u64>) -> u64 {
 async fn unless_full<T>(
     taking: impl Future<Output = Result<T, ChangeError>>,
     full: impl Fn() -> Option<String>,
-) -> Result<T, String> {
+) -> anyhow::Result<T> {
     let became_full = async {
         loop {
             if let Some(why) = full() {
@@ -342,8 +344,8 @@ async fn unless_full<T>(
     };
     tokio::select! {
         biased;
-        taken = taking => taken.map_err(|error| error.to_string()),
-        why = became_full => Err(format!("not enough disk space: {why}")),
+        taken = taking => Ok(taken?),
+        why = became_full => Err(anyhow::anyhow!("not enough disk space: {why}")),
     }
 }
 
@@ -377,7 +379,7 @@ mod tests {
             Some("7 bytes are left".to_owned())
         };
         let result = timeout(SNAPSHOT_REQUEST_INTERVAL / 2, unless_full(taking, full)).await.unwrap();
-        assert!(result.is_err_and(|why| why.contains("7 bytes are left")) && requested.get());
+        assert!(result.is_err_and(|error| error.to_string().contains("7 bytes are left")) && requested.get());
         assert_eq!(checks.get(), 1, "it stopped at the first check");
     }
 
@@ -396,6 +398,6 @@ mod tests {
 
     #[tokio::test]
     async fn completed_snapshot_succeeds_even_when_full() {
-        assert_eq!(unless_full(async { Ok(7) }, || Some("full".to_owned())).await, Ok(7));
+        assert_eq!(unless_full(async { Ok(7) }, || Some("full".to_owned())).await.unwrap(), 7);
     }
 }

@@ -12,6 +12,7 @@ use quorate_common::error::Result;
 use quorate_group::{Group, LatchId, LatchTicket, wire};
 use quorate_net::transport::{Lane, Responder, Transport};
 use quorate_util::random;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
@@ -23,9 +24,15 @@ use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadl
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 
-/// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases
-/// the latch.
-pub(crate) type LatchRequest = (GroupId, LatchId, u64, Vec<Key>);
+/// The body of [`rpc::LATCH`]. The sender borrows its keys.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LatchRequest<K = Vec<Key>> {
+    group: GroupId,
+    id: LatchId,
+    timeout_ms: u64,
+    /// A request without keys releases the latch.
+    keys: K,
+}
 
 /// Latched keys. Other writes to them wait until this is dropped, or at most until the request's deadline.
 ///
@@ -48,7 +55,8 @@ impl Drop for GroupLatch {
         if let Self::Remote { transport, leader, group, id } = self
             && let Ok(runtime) = Handle::try_current()
         {
-            let request: LatchRequest = (*group, *id, 0, Vec::new());
+            let request: LatchRequest =
+                LatchRequest { group: *group, id: *id, timeout_ms: 0, keys: Vec::new() };
             let transport = transport.clone();
             let leader = *leader;
             let body = wire::encode(|out| put_value(out, &request));
@@ -96,7 +104,8 @@ impl Coordinator {
         // Created before the call, so that a cancelled request is released too.
         let latch =
             GroupLatch::Remote { transport: self.router.storage.transport.clone(), leader, group, id };
-        let body = wire::encode(|out| put_value(out, &(group, id, millis_until(deadline), keys)));
+        let request = LatchRequest { group, id, timeout_ms: millis_until(deadline), keys };
+        let body = wire::encode(|out| put_value(out, &request));
         let response = self.router.call_unless_failed(leader, rpc::LATCH, body, left(deadline)).await;
         match response.map(|response| rpc::forwarded(response, |_| Ok(()))) {
             Ok(Ok(response)) => attempt_of(response.map(|()| latch)),
@@ -131,7 +140,7 @@ impl Coordinator {
 
     /// Acquires a latch for another node and keeps it until it is released or expires.
     pub(crate) async fn serve_latch(&self, holder: NodeId, request: LatchRequest, responder: Responder) {
-        let (group, id, timeout_ms, keys) = request;
+        let LatchRequest { group, id, timeout_ms, keys } = request;
         let respond = |response: Forwarded<()>| responder.send(rpc::put_forwarded(&response, |_, _| {}));
         let Some(replica) = self.router.storage.replicas.get(group) else {
             return respond(Err(Declined::NotLeader(None)));

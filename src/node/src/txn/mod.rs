@@ -266,7 +266,8 @@ impl Coordinator {
             share.indexes.push(index);
         }
         for share in shares.values_mut() {
-            (share.is_measured, share.unlocks) = (txn.is_measured, txn.unlocks);
+            share.is_measured = txn.is_measured;
+            share.unlocks = txn.unlocks;
         }
         Ok(shares)
     }

@@ -43,7 +43,8 @@ pub struct Resolver {
 impl Resolver {
     pub(crate) fn new(
         writer: Arc<Writer>,
-        (queue, receiver): (mpsc::Sender<DecidedTxn>, mpsc::Receiver<DecidedTxn>),
+        queue: mpsc::Sender<DecidedTxn>,
+        receiver: mpsc::Receiver<DecidedTxn>,
     ) -> Self {
         let router = writer.router.clone();
         let receiver = Mutex::new(Some(receiver));

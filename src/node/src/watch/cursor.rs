@@ -55,7 +55,7 @@ impl WatchCursor {
 
     /// Advances to another cursor's position in every group.
     pub fn advance_all(&mut self, other: &Self) {
-        for (group, position) in other.positions.iter() {
+        for (group, position) in &other.positions {
             self.advance_to(*group, *position);
         }
     }

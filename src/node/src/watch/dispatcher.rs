@@ -79,7 +79,8 @@ impl Inbox {
 
     fn close(&self) {
         let mut waiting = self.waiting.lock();
-        (waiting.is_incomplete, waiting.batches) = (true, Vec::new());
+        waiting.is_incomplete = true;
+        waiting.batches = Vec::new();
         drop(waiting);
         self.notify.notify_one();
     }
@@ -150,7 +151,7 @@ impl DispatcherState {
             }
             return;
         };
-        for some in self.one.get_key_value(key) {
+        if let Some(some) = self.one.get_key_value(key) {
             add(false, some);
         }
         let lengths = self.lengths.iter().take_while(|&&length| length <= key.len());
@@ -224,7 +225,8 @@ impl WatchDispatcher {
 
     fn begin(&self, cursor: WatchCursor, confirmed: Instant) {
         let mut state = self.state.lock();
-        (state.cursor, state.confirmed) = (Some(cursor), Some(confirmed));
+        state.cursor = Some(cursor);
+        state.confirmed = Some(confirmed);
         drop(state);
         self.started.notify_waiters();
     }

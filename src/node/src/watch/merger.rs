@@ -127,7 +127,8 @@ impl ChangeMerger {
                 if page.changes.is_empty() && !page.is_done {
                     self.cursor.advance_to(group, page.end);
                     self.reach(group, page.revision);
-                    (page.is_done, moves_on) = (true, true);
+                    page.is_done = true;
+                    moves_on = true;
                 }
             }
             if !moves_on {

@@ -411,7 +411,8 @@ impl Watcher {
                     false => (inbox.take(), None),
                 };
                 let Some(changes) = changes else {
-                    (self.phase, self.is_in_step) = (WatchPhase::New, false);
+                    self.phase = WatchPhase::New;
+                    self.is_in_step = false;
                     return;
                 };
                 self.waiting.0.extend(changes);

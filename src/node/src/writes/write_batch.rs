@@ -1,4 +1,4 @@
-//! Joins the concurrent writes to a group into one batch (`docs/internals/life-of-a-command.md`). The batch
+//! Joins the concurrent writes to a group into one batch (`docs/design/request-path.md`). The batch
 //! has one proposal id, deadline and retry loop, one admission check and one message to the leader.
 //!
 //! The leader proposes all commands of a batch or none, so the batch's outcome applies to every request in
@@ -50,8 +50,8 @@ enum Class {
     Ordinary,
     /// Writes that may be acknowledged before they are applied. They have no proposal id.
     Async,
-    /// Steps conflict more often than other writes, and a batch that would wait for a key is sent again in
-    /// parts.
+    /// The steps of cross-group transactions. They are kept apart because they conflict more often than other
+    /// writes, and a batch that would wait for a key must be split and sent again.
     TxnStep,
 }
 
@@ -84,7 +84,7 @@ impl Class {
 }
 
 impl OpenWrites {
-    fn accepts(&self, group: GroupId, class: Option<Class>, (commands, bytes): (usize, usize)) -> bool {
+    fn accepts(&self, group: GroupId, class: Option<Class>, commands: usize, bytes: usize) -> bool {
         self.group == group
             && class.is_some()
             && self.class == class
@@ -94,8 +94,9 @@ impl OpenWrites {
 
     /// Adds a request. Returns its index, and the position of its first command.
     fn add(&mut self, group: GroupId, class: Option<Class>, request: Batch) -> (usize, usize) {
-        let place = (self.requests.len(), self.commands);
-        (self.group, self.class) = (group, class);
+        let position = (self.requests.len(), self.commands);
+        self.group = group;
+        self.class = class;
         self.commands += request.count as usize;
         self.bytes += request.commands.len();
         self.requests.push(request);
@@ -103,7 +104,7 @@ impl OpenWrites {
             Some(first) => tracing::debug!(target: TARGET, group, batch = first.id(), "join"),
             None => self.trace = trace::current_trace(),
         }
-        place
+        position
     }
 }
 
@@ -135,9 +136,16 @@ impl Writer {
         })
     }
 
-    /// Executes commands exactly once, in one log entry, at whichever node leads the group. The outcome is
-    /// unknown only if no leader responds before the deadline, or if they are `async`. A large command is
-    /// staged first, and its progress extends the deadline.
+    /// Executes commands exactly once, in one log entry, at whichever node leads the group. A large command
+    /// is staged first, and its progress extends the deadline.
+    ///
+    /// # Errors
+    /// Not applied: `no-leader`, `moving` if the group was removed, `too-large`, or the leader's refusal,
+    /// such as `queue-full`, `quota-exceeded` or `disk-full`.
+    ///
+    /// The outcome is unknown (`timeout` or `no-leader`) if the commands were sent and their result cannot be
+    /// recovered before the deadline. The result of `async` commands is never recovered. A malformed reply is
+    /// `internal`, also with an unknown outcome.
     pub async fn write_group(&self, group: GroupId, request: Batch, deadline: Instant) -> Result<Replies> {
         trace::record(|stats| stats.group = Some(group));
         // Boxing keeps the state of the rare cases out of the future of every write.
@@ -146,10 +154,10 @@ impl Writer {
         } else {
             let class = Class::of(&request);
             let count = request.count as usize;
-            let size = (count, request.commands.len());
+            let bytes = request.commands.len();
             let ((index, first), completion, execution) = self.write_batches.join(
                 deadline,
-                |open| open.accepts(group, class, size),
+                |open| open.accepts(group, class, count, bytes),
                 |open| open.add(group, class, request),
             );
             self.arrivals.fetch_add(1, Ordering::Relaxed);
@@ -193,8 +201,8 @@ impl Writer {
         });
     }
 
-    /// Lets the requests that are ready arrive. One poll of the sockets wakes many tasks, and a larger entry
-    /// saves more than a yield costs.
+    /// Yields until no more requests arrive, so that those that are ready can join the batch. One poll of the
+    /// sockets wakes many tasks, and a larger log entry saves more time than a yield costs.
     async fn gather(&self) {
         for _ in 0..GROUP_COMMIT_YIELDS_MAX {
             let before = self.arrivals.load(Ordering::Relaxed);
@@ -212,7 +220,8 @@ impl Writer {
         batch: Batch,
         deadline: Instant,
     ) -> Forwarded<Replies> {
-        // Clean-up is no request of a client, and the next write to its keys waits until it is queued.
+        // Clean-up skips the group commit delay: no client sent it, and the next write to its keys is
+        // blocked until it is queued.
         if !batch.is_cleanup() {
             self.arrivals.fetch_add(1, Ordering::Relaxed);
             self.gather().await;
@@ -236,10 +245,11 @@ mod tests {
 
     use super::*;
 
-    fn are_joined(first: (GroupId, Batch), (group, second): (GroupId, Batch)) -> bool {
+    fn are_joined(first: (GroupId, Batch), second: (GroupId, Batch)) -> bool {
+        let (group, second) = second;
         let mut open = OpenWrites::default();
         open.add(first.0, Class::of(&first.1), first.1);
-        open.accepts(group, Class::of(&second), (second.count as usize, second.commands.len()))
+        open.accepts(group, Class::of(&second), second.count as usize, second.commands.len())
     }
 
     #[test]

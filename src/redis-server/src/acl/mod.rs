@@ -180,13 +180,14 @@ impl Guard<'_> {
     #[inline(always)]
     pub(crate) fn check_plan(
         self,
-        (spec, arguments): (&'static Spec, &[Bytes]),
+        spec: &'static Spec,
+        arguments: &[Bytes],
         context: &Context,
         plan: &Plan,
     ) -> Result<(), Value> {
         match self.caller {
             Ok(caller) if caller.is_unrestricted() => Ok(()),
-            Ok(caller) => check_plan(caller, (spec, arguments), context.namespace, plan)
+            Ok(caller) => check_plan(caller, spec, arguments, context.namespace, plan)
                 .map_err(|refusal| self.refuse(caller, &refusal, context.wall_ms)),
             Err(denied) => Err(denied_reply(denied)),
         }
@@ -224,13 +225,14 @@ impl Guard<'_> {
 
 fn check_plan(
     user: &User,
-    (spec, arguments): (&'static Spec, &[Bytes]),
+    spec: &'static Spec,
+    arguments: &[Bytes],
     namespace: NamespaceId,
     plan: &Plan,
 ) -> Result<(), Refusal> {
     let name = spec.resolve(arguments).unwrap_or(spec).name;
     let command = command_info::by_name(name).ok_or(Refusal::Command(name))?;
-    rules::check_plan(user, (command, arguments), namespace, plan)
+    rules::check_plan(user, command, arguments, namespace, plan)
 }
 
 /// Makes both checks of a command without executing it. `args[0]` is its name.
@@ -244,7 +246,7 @@ pub(crate) fn dry_run(user: &User, context: &Context, args: &[Bytes]) -> Result<
         && !is_slow_to_plan(&command.spec, &args[1..])
         && let Ok(plan) = command.plan(context, &args[1..])
     {
-        check_plan(user, (&command.spec, &args[1..]), context.namespace, &plan)?;
+        check_plan(user, &command.spec, &args[1..], context.namespace, &plan)?;
     }
     Ok(())
 }

@@ -174,7 +174,8 @@ fn check_sort_options(selector: &Selector, call: Invocation<'_>) -> Result<(), R
 /// Checks the keys of a plan, which belongs to `command` or to one of its steps.
 pub(crate) fn check_plan(
     user: &User,
-    (command, arguments): (&'static CommandInfo, &[Bytes]),
+    command: &'static CommandInfo,
+    arguments: &[Bytes],
     namespace: NamespaceId,
     plan: &Plan,
 ) -> Result<(), Refusal> {

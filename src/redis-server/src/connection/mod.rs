@@ -503,7 +503,8 @@ impl Connection {
             // The kernel still returns the commands that arrived before the reset.
             Err(_) => {
                 self.session.client.mark_broken();
-                (self.streamed, self.stall_deadline) = (None, None);
+                self.streamed = None;
+                self.stall_deadline = None;
                 self.output.clear();
             }
         }
@@ -525,7 +526,8 @@ impl Connection {
                     } else {
                         self.output.advance(sent)
                     }
-                    (self.stall_deadline, self.is_not_reading) = (None, false);
+                    self.stall_deadline = None;
+                    self.is_not_reading = false;
                     self.shared.metrics.bytes_out.add(sent as u64);
                 }
             }
@@ -683,7 +685,8 @@ impl Connection {
     }
 
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
-        (self.session.tracking, self.session.subscriptions) = (None, None);
+        self.session.tracking = None;
+        self.session.subscriptions = None;
         let addr = self.session.client.addr;
         let mut is_idle = matches!(reason, CloseReason::ByServer) && !self.received_during_shutdown;
         match reason {

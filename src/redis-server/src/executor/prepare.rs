@@ -210,7 +210,7 @@ impl Executor<'_> {
             // Otherwise the worker thread checks the permission when it plans the command.
             CommandKind::Data(command) if !is_slow_to_plan(entry.spec, arguments) => {
                 if let Ok(plan) = command.plan(&context, arguments) {
-                    guard.check_plan((entry.spec, arguments), &context, &plan)?;
+                    guard.check_plan(entry.spec, arguments, &context, &plan)?;
                     if let Plan::Wait(_) = plan {
                         return Err(errors::not_in_transaction());
                     }
@@ -247,8 +247,8 @@ impl Executor<'_> {
         let mut route = Route::Shared;
         if let Ok(plan) = &planned {
             databases::check_plan(node, &self.context, plan)?;
-            self.guard().check_plan((spec, arguments), &self.context, plan)?;
-            route = classify(node, (spec, arguments), plan, &mut self.session.decoded_charge);
+            self.guard().check_plan(spec, arguments, &self.context, plan)?;
+            route = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
         match planned {
             Err(error) => return Err(error),

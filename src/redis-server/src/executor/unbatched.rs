@@ -142,7 +142,8 @@ impl Executor<'_> {
             frame.into_owned(),
             context.namespace,
             previous,
-            (attempted_at, reply),
+            attempted_at,
+            reply,
         ) {
             AttemptOutcome::Finished(reply) => Some(reply),
             AttemptOutcome::Blocked(blocked) => {

@@ -51,15 +51,15 @@ impl CommandStats {
 impl Totals {
     fn since(mut self, before: &Self) -> Self {
         let earlier = |name: &str| before.stats.get(name).copied().unwrap_or(0);
-        for (name, count) in self.stats.iter_mut() {
+        for (name, count) in &mut self.stats {
             *count = count.saturating_sub(earlier(name));
         }
         let earlier = |code: &str| before.errors.get(code).copied().unwrap_or(0);
-        for (code, count) in self.errors.iter_mut() {
+        for (code, count) in &mut self.errors {
             *count = count.saturating_sub(earlier(code));
         }
         let earlier = |name: &str| before.commands.get(name).copied().unwrap_or_default();
-        for (name, calls) in self.commands.iter_mut() {
+        for (name, calls) in &mut self.commands {
             *calls = calls.since(earlier(name));
         }
         self.errors.retain(|_, count| *count > 0);

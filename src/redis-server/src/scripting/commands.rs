@@ -19,7 +19,7 @@ use quorate_common::functions::Libraries;
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;
-use super::functions::LibraryView;
+use super::functions::{LibraryView, ResolvedFunction};
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
 use super::thread_pool::Owner;
@@ -144,7 +144,7 @@ pub(crate) async fn transaction(
                 if let [_, subcommand, text] = &frame[..]
                     && is_keyword(subcommand, "load")
                 {
-                    drop(script_from_text(call, text));
+                    let _ = script_from_text(call, text);
                 }
                 StepWork::Ready(Value::OK)
             }
@@ -197,7 +197,8 @@ async fn script_call(
         ScriptSource::Text => (script_from_text(call, script)?, None),
         ScriptSource::Sha => (script_by_sha(call, script).await?, None),
         ScriptSource::Function => {
-            let (library, function, only_reads) = libraries.resolve(call, namespace, script).await?;
+            let ResolvedFunction { library, function, only_reads } =
+                libraries.resolve(call, namespace, script).await?;
             if is_read_only && !only_reads {
                 return Err(Value::err("Can not execute a script with write flag using *_ro command."));
             }

@@ -69,6 +69,14 @@ enum Change {
 #[derive(Default)]
 pub(super) struct LibraryView(Option<Result<Arc<Libraries>, Value>>);
 
+/// The function that an `FCALL` names.
+pub(super) struct ResolvedFunction {
+    pub(super) library: Arc<Script>,
+    pub(super) function: CalledFunction,
+    /// Whether the function declares that it only reads.
+    pub(super) only_reads: bool,
+}
+
 impl LibraryView {
     pub(super) fn of(libraries: Result<Arc<Libraries>, Value>) -> Self {
         Self(Some(libraries))
@@ -82,14 +90,13 @@ impl LibraryView {
         self.0.insert(read).as_mut().map_err(|error| error.clone())
     }
 
-    /// Returns the script and the function for an `FCALL`, and whether the function declares that it only
-    /// reads.
+    /// Returns the function that an `FCALL` names.
     pub(super) async fn resolve(
         &mut self,
         call: &Call<'_>,
         namespace: NamespaceId,
         name: &[u8],
-    ) -> Result<(Arc<Script>, CalledFunction, bool), Value> {
+    ) -> Result<ResolvedFunction, Value> {
         check_access(call, namespace)?;
         let libraries = self.libraries(call).await?;
         let (library, function) =
@@ -102,7 +109,11 @@ impl LibraryView {
                 script
             }
         };
-        Ok((script, CalledFunction::of(function), lua::only_reads(function)))
+        Ok(ResolvedFunction {
+            library: script,
+            function: CalledFunction::of(function),
+            only_reads: lua::only_reads(function),
+        })
     }
 
     /// Applies a `FUNCTION` command of a transaction to this view only. The command itself runs after the

@@ -30,7 +30,7 @@ use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, OptimisticTxn, Read, ReadOk};
+use quorate_node::{Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, TransferCharge};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
@@ -109,7 +109,7 @@ pub(super) struct Overlay {
     /// memory.
     shared_bytes: u64,
     /// Counts the collections that were fetched from other nodes towards this node's memory.
-    fetch_charges: Vec<MemoryCharge>,
+    fetch_charges: Vec<TransferCharge>,
     /// The size of the largest collection that one command has created. The limits on bytes exempt it.
     largest_result_bytes: usize,
     /// The number of dry runs at other nodes so far.
@@ -126,7 +126,8 @@ impl Overlay {
     pub(super) fn new(
         node: ClusterNode,
         optimistic: &OptimisticTxn<'_>,
-        (actor, context): (Actor, Context),
+        actor: Actor,
+        context: Context,
         consistency: Consistency,
         keys_max: usize,
     ) -> Box<Self> {
@@ -520,7 +521,8 @@ impl Overlay {
         let context = Context { seed: random::bits64(), ..self.context };
         let plan = command.plan(&context, arguments)?;
         databases::check_plan(&self.node, &context, &plan)?;
-        self.guard().check_plan(called, &context, &plan)?;
+        let (called_spec, called_arguments) = called;
+        self.guard().check_plan(called_spec, called_arguments, &context, &plan)?;
         match plan {
             Plan::Immediate(value) => Ok(value),
             Plan::Read { reads, builder } => {

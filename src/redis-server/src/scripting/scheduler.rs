@@ -36,7 +36,7 @@ use crate::limits::{
     READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_KEYS_MAX,
     SCRIPT_RESULTS_BYTES_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX,
 };
-use crate::shares::Shares;
+use crate::shares::PermitShares;
 use crate::{command_table, commit_order};
 
 /// One command or script call within a job of the script scheduler.
@@ -95,7 +95,7 @@ enum Contention {
 pub(crate) struct ScriptScheduler {
     threads: WorkerPool,
     /// The bytes of writes that wait for their commit.
-    results: Shares<Owner>,
+    results: PermitShares<Owner>,
     cache: Mutex<ScriptCache>,
     cache_bytes_max: usize,
     queues: Mutex<Queues<QueuedJob>>,
@@ -120,7 +120,7 @@ impl ScriptScheduler {
     pub(crate) fn new(plan: &MemoryPlan) -> Self {
         Self {
             threads: WorkerPool::default(),
-            results: Shares::new(SCRIPT_RESULTS_BYTES_MAX),
+            results: PermitShares::new(SCRIPT_RESULTS_BYTES_MAX),
             cache: Mutex::default(),
             cache_bytes_max: plan.script_cache_bytes as usize,
             queues: Mutex::default(),
@@ -299,7 +299,7 @@ impl ScriptScheduler {
         }
         for (job, client) in jobs.into_iter().zip(clients) {
             let results = self.execute_and_publish(node, &[job], contention).await;
-            drop(client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0))));
+            let _ = client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0)));
         }
     }
 
@@ -351,7 +351,7 @@ impl ScriptScheduler {
     }
 }
 
-/// Jobs that commit together, and what their earlier attempts have learned.
+/// Jobs that commit as one batch, and what their earlier attempts have learned.
 struct ScriptBatch<'a> {
     scheduler: &'a ScriptScheduler,
     node: &'a ClusterNode,
@@ -399,9 +399,10 @@ impl OptimisticWork for ScriptBatch<'_> {
         let consistency =
             if is_first && !is_read_only { Consistency::Local } else { Consistency::Linearizable };
         let started_at = Instant::now();
-        let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
+        let actor = jobs[0].actor.clone();
+        let context = jobs[0].steps[0].context;
         let keys_max = jobs.iter().map(|job| job.keys_max()).max().unwrap_or(0);
-        let mut overlay = Overlay::new(node.clone(), optimistic, identity, consistency, keys_max);
+        let mut overlay = Overlay::new(node.clone(), optimistic, actor, context, consistency, keys_max);
         if let Some(latches) = optimistic.latches.as_ref().filter(|_| !self.expiring_hashes.is_empty()) {
             overlay.lock_expiry(&self.expiring_hashes, latches).await?;
         }

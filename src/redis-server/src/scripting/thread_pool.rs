@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::limits::SCRIPT_THREADS_PER_CORE;
 use crate::session::Session;
-use crate::shares::Shares;
+use crate::shares::PermitShares;
 
 /// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
@@ -26,12 +26,12 @@ type ThreadWork = Box<dyn FnOnce() + Send>;
 pub(super) struct WorkerPool {
     queue: OnceLock<Sender<ThreadWork>>,
     /// One thread per CPU for each owner. Further work waits here, so the queue is short.
-    shares: Shares<Owner>,
+    shares: PermitShares<Owner>,
 }
 
 impl Default for WorkerPool {
     fn default() -> Self {
-        Self { queue: OnceLock::new(), shares: Shares::new(cores()) }
+        Self { queue: OnceLock::new(), shares: PermitShares::new(cores()) }
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::KeyEventBatch;
+use quorate_node::{KeyEventBatch, KeyNotification};
 
 use super::{Call, help, subcommand_error};
 use crate::acl::rules::may_inspect;
@@ -137,7 +137,7 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
 pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batch: &KeyEventBatch) -> bool {
     let mut body = vec![KEY_EVENTS];
     put_value(&mut body, &(batch.group, batch.previous, batch.is_after_loss));
-    for (position, key, (channel, text)) in &batch.events {
+    for KeyNotification { position, key, message: (channel, text) } in &batch.events {
         put_value(&mut body, position);
         put_bytes(&mut body, key.as_bytes());
         put_bytes(&mut body, channel);
@@ -163,7 +163,8 @@ pub(crate) fn handle_broadcast(shared: &Arc<RespShared>, message: Bytes) -> Resu
             while input.remaining() > 0 {
                 let position = input.value()?;
                 let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
-                batch.events.push((position, key, (input.bytes()?, input.bytes()?)));
+                let message = (input.bytes()?, input.bytes()?);
+                batch.events.push(KeyNotification { position, key, message });
             }
             shared.broker.publish_key_events(&batch, false);
             out.push(u8::from(shared.broker.is_catching_up()));

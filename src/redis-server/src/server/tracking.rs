@@ -39,7 +39,7 @@ impl TrackingOptions {
 pub(super) async fn track(call: &mut Call<'_>, on: &Bytes, options: &[Bytes]) -> Value {
     let options = match parse(call, options) {
         Ok(options) => options,
-        Err(error) => return Value::err(error),
+        Err(error) => return error,
     };
     if is_keyword(on, "off") {
         call.session.tracking = None;
@@ -79,12 +79,14 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     let new = || Tracking::new(&shared.tracker, mailbox_id, mode);
     let tracking = call.session.tracking.get_or_insert_with(new);
     tracking.prefix_bytes = prefixes.iter().map(|prefix| prefix.len() + 2 * ARGUMENT_BYTES).sum();
-    (tracking.mode, tracking.prefixes) = (mode, prefixes);
-    (tracking.no_loop, tracking.redirect) = (options.no_loop, options.redirect);
+    tracking.mode = mode;
+    tracking.prefixes = prefixes;
+    tracking.no_loop = options.no_loop;
+    tracking.redirect = options.redirect;
     Value::OK
 }
 
-fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String> {
+fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, Value> {
     let mut options = TrackingOptions::default();
     while let [arg, rest @ ..] = args {
         args = rest;
@@ -95,7 +97,7 @@ fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String>
             _ if is_keyword(arg, "noloop") => options.no_loop = true,
             [id, rest @ ..] if is_keyword(arg, "redirect") => {
                 if options.redirect.is_some() {
-                    return Err("A client can only redirect to a single other client".into());
+                    return Err(Value::err("A client can only redirect to a single other client"));
                 }
                 options.redirect = Some(redirect_target(call, id)?);
                 args = rest;
@@ -105,19 +107,19 @@ fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String>
                 options.prefixes.push(Bytes::copy_from_slice(prefix));
                 args = rest;
             }
-            _ => return Err("syntax error".into()),
+            _ => return Err(Value::err("syntax error")),
         }
     }
     Ok(options)
 }
 
 /// Returns the connection with this id. Connections with other permissions are invisible.
-fn redirect_target(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, String> {
-    let id = number(id).ok_or("value is not an integer or out of range")?;
+fn redirect_target(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, Value> {
+    let id = number(id).ok_or_else(|| Value::err("value is not an integer or out of range"))?;
     let clients = call.shared.clients(call.session.listener_kind).all();
     let found = clients.into_iter().find(|client| i64::try_from(client.id) == Ok(id));
     let found = found.filter(|other| other.has_permissions_of(&call.session.client));
-    found.ok_or_else(|| "The client ID you want redirect to does not exist".into())
+    found.ok_or_else(|| Value::err("The client ID you want redirect to does not exist"))
 }
 
 /// Returns Redis's error if the options conflict with each other or with the current tracking mode.

@@ -84,7 +84,16 @@ type LogPosition = (GroupId, u64);
 
 /// Broadcast invalidations in order, grouped by log entry, client and prefix. As in Redis, the keys changed
 /// by one request share a message, and those of different requests do not.
-type InvalidatedKeys = Vec<((LogPosition, u64, usize), Vec<Bytes>)>;
+type InvalidatedKeys = Vec<(BroadcastTarget, Vec<Bytes>)>;
+
+/// Identifies one broadcast invalidation message.
+#[derive(PartialEq)]
+struct BroadcastTarget {
+    position: LogPosition,
+    client_id: u64,
+    /// Identifies the client's matching prefix.
+    prefix: usize,
+}
 
 /// The tracking state of all clients of this node. As in Redis, keys with the same name in different
 /// databases are not distinguished.
@@ -306,7 +315,7 @@ impl TrackerState {
                 self.apply_change(delivered.change(), delivered.logged(), &mut invalidated);
             }
         }
-        for ((_, client_id, _), keys) in invalidated {
+        for (BroadcastTarget { client_id, .. }, keys) in invalidated {
             notify(&self.clients, client_id, keys);
         }
     }
@@ -356,10 +365,10 @@ impl TrackerState {
                 && self.keys.get(&key, *client_id).is_none()
                 && may_read(*client_id)
             {
-                let to = (position, *client_id, prefix);
+                let to = BroadcastTarget { position, client_id: *client_id, prefix };
                 // The changes of one log entry are adjacent.
                 let mut of_entry =
-                    invalidated.iter_mut().rev().take_while(|((entry, ..), _)| *entry == position);
+                    invalidated.iter_mut().rev().take_while(|(other, _)| other.position == position);
                 match of_entry.find(|(other, _)| *other == to) {
                     Some((_, keys)) => keys.push(key.clone()),
                     None => invalidated.push((to, vec![key.clone()])),
@@ -467,10 +476,10 @@ mod tests {
         fn invalidations(&mut self, changes: &[(ChangeRecord, LogPosition)]) -> Vec<String> {
             let mut state = self.0.state.lock();
             let mut invalidated = InvalidatedKeys::new();
-            for (change, position) in changes.iter() {
+            for (change, position) in changes {
                 state.apply_change(change, *position, &mut invalidated);
             }
-            for ((_, client_id, _), keys) in invalidated {
+            for (BroadcastTarget { client_id, .. }, keys) in invalidated {
                 notify(&state.clients, client_id, keys);
             }
             drop(state);
@@ -571,7 +580,7 @@ mod tests {
     fn broadcast_groups_keys_by_request_and_prefix() {
         let mut client = TestClient::new(Some(vec!["a:".into(), "b:".into()]));
         let mut changes = [put("a:1", 1), put("c", 2), put("b:1", 3), put("a:2", 4), put("a:3", 5)];
-        for (_, position) in changes[..4].iter_mut() {
+        for (_, position) in &mut changes[..4] {
             *position = (1, 1);
         }
         assert_eq!(client.invalidations(&changes), ["a:1 a:2", "b:1", "a:3"]);

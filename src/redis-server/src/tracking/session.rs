@@ -95,8 +95,11 @@ impl Tracking {
             // `CLIENT CACHING` applies to one command.
             (None, _) if self.caching.is_some() => (&frames[..1], 1),
             (None, _) => {
-                let joins =
-                    |frame: &&Frame| first.zip(command_table::find(&frame[0])).is_some_and(share_a_run);
+                let joins = |frame: &&Frame| {
+                    first
+                        .zip(command_table::find(&frame[0]))
+                        .is_some_and(|(first, next)| are_batched(first, next))
+                };
                 let count = 1 + frames[1..].iter().take_while(joins).count();
                 (&frames[..count], count)
             }
@@ -226,7 +229,7 @@ impl Tracking {
 }
 
 /// Returns whether two commands can be batched: both read data, both write data, or both call scripts.
-fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
+fn are_batched(first: &CommandEntry, next: &CommandEntry) -> bool {
     match (first.kind, next.kind) {
         (CommandKind::Data(_), CommandKind::Data(_)) => first.spec.writes() == next.spec.writes(),
         (CommandKind::Server(ServerCommand::Eval(_)), CommandKind::Server(ServerCommand::Eval(_))) => true,

@@ -55,7 +55,7 @@ impl TestNode {
     fn send_event(&self, event: &str, data: &str) {
         let text = Bytes::from(format!("event: {event}\nid: x\ndata: {data}\n\n"));
         for watcher in self.watchers.lock().iter() {
-            drop(watcher.send(text.clone()));
+            let _ = watcher.send(text.clone());
         }
     }
 

@@ -125,7 +125,7 @@ fn with_timeout_first(context: &Context, args: &[Bytes], planner: Planner) -> Pl
 fn pop(context: &Context, args: &[Bytes], command: &str) -> PlanResult {
     let (timeout, keys) = args.split_last().ok_or_else(syntax_error)?;
     parse_timeout(timeout)?;
-    move_element::pop_first_non_empty(context, keys, (command, &[]), |key, element| match element {
+    move_element::pop_first_non_empty(context, keys, command, &[], |key, element| match element {
         element @ Value::Bulk(_) => Value::Array(vec![Value::Bulk(key), element]),
         Value::Array(mut member) if !member.is_empty() => {
             member.insert(0, Value::Bulk(key));

@@ -67,14 +67,14 @@ pub(super) fn lmpop(context: &Context, args: &[Bytes]) -> PlanResult {
     let (keys, options) = split_numkeys(args)?;
     let (arg, options) = options.split_first().ok_or_else(syntax_error)?;
     let pop = if is_left(arg)? { "lpop" } else { "rpop" };
-    pop_first_non_empty(context, keys, (pop, &[count_option(options)?]), key_with_elements)
+    pop_first_non_empty(context, keys, pop, &[count_option(options)?], key_with_elements)
 }
 
 pub(super) fn zmpop(context: &Context, args: &[Bytes]) -> PlanResult {
     let (keys, options) = split_numkeys(args)?;
     let (arg, options) = options.split_first().ok_or_else(syntax_error)?;
     let pop = one_of(arg, [("min", "zpopmin"), ("max", "zpopmax")]).ok_or_else(syntax_error)?;
-    pop_first_non_empty(context, keys, (pop, &[count_option(options)?]), key_with_elements)
+    pop_first_non_empty(context, keys, pop, &[count_option(options)?], key_with_elements)
 }
 
 /// Splits `numkeys key [key ...] rest` into the keys and the remaining arguments.
@@ -103,7 +103,8 @@ fn count_option(options: &[Bytes]) -> Result<Bytes, Value> {
 pub(super) fn pop_first_non_empty(
     context: &Context,
     keys: &[Bytes],
-    (pop, options): (&str, &[Bytes]),
+    pop: &str,
+    options: &[Bytes],
     to_reply: fn(Bytes, Value) -> Value,
 ) -> PlanResult {
     let take = |key: &Bytes| {

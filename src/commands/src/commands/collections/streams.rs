@@ -291,7 +291,7 @@ impl StreamArguments {
 /// Returns whether `XREAD` or `XREADGROUP` has a `BLOCK` option before any invalid one.
 pub(super) fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
     let mut read = StreamArguments::default();
-    drop(read.parse(args, spec.writes()));
+    let _ = read.parse(args, spec.writes());
     read.has_block
 }
 

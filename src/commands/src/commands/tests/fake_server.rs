@@ -119,7 +119,7 @@ impl Server {
 
     fn apply(&mut self, command: Option<&Command>) -> Replies {
         let mut packer = BatchBuilder::new();
-        for command in command {
+        if let Some(command) = command {
             packer.push(command);
         }
         self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms)).unwrap()

@@ -25,7 +25,8 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
     let mut bytes = 0;
     for _ in 0..count {
         let (len, start) = number(buffer, at, b'$')?;
-        (at, bytes) = (start + len + LINE_END, bytes + len);
+        at = start + len + LINE_END;
+        bytes += len;
         if at > buffer.len() || len > limits.bulk_bytes || bytes > limits.command_bytes {
             return None;
         }
@@ -54,7 +55,8 @@ fn number(bytes: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     while let [digit @ b'0'..=b'9', after @ ..] = rest
         && (1..=NUMBER_MAX / 10).contains(&number)
     {
-        (number, rest) = (number * 10 + usize::from(digit - b'0'), after);
+        number = number * 10 + usize::from(digit - b'0');
+        rest = after;
     }
     (*first == kind && rest.starts_with(b"\r\n")).then_some((number, bytes.len() - rest.len() + LINE_END))
 }

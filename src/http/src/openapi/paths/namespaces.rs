@@ -67,7 +67,8 @@ fn put_body() -> Value {
 
 /// Like [`put_body`], but the loader's `url` is optional, because the current one is kept.
 fn patch_body() -> Value {
-    let (mut schema, mut loader) = (put_body(), json!(LoaderSettings::schema()));
+    let mut schema = put_body();
+    let mut loader = json!(LoaderSettings::schema());
     loader["required"] = json!([]);
     schema["properties"]["loader"] = json!({ "oneOf": [{ "type": "null" }, loader] });
     schema

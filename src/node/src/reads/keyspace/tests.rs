@@ -64,7 +64,8 @@ fn page(
     maps: &BTreeMap<GroupId, TtlMap>,
     from: Position,
     limit: usize,
-    (slots, groups_max): (usize, usize),
+    slots: usize,
+    groups_max: usize,
 ) -> (Vec<ScannedKey>, Option<Position>) {
     let range = QueryRange { scope: Scope::All, from: from.slot(), slots, groups_max };
     let plan = QueryPlan::of(metadata, &range, &BTreeSet::new());
@@ -94,13 +95,15 @@ proptest! {
         let mut from = Some(Position::default());
         let mut seen = Vec::new();
         while let Some(position) = from {
-            let (rows, next) = page(&metadata, &maps, position, limit, (slots, groups_max));
+            let (rows, next) = page(&metadata, &maps, position, limit, slots, groups_max);
             prop_assert!(rows.len() <= limit);
             let queries_all = slots == usize::from(SLOTS) && groups_max >= GROUPS as usize;
             prop_assert!(!queries_all || rows.len() == limit || next.is_none(), "a page is not full");
-            prop_assert!(rows.iter().all(|(key, _, time_ms)| Some(*time_ms as GroupId) == metadata.group_of(key.slot())));
+            for row in &rows {
+                prop_assert_eq!(Some(row.time_ms as GroupId), metadata.group_of(row.key.slot()));
+            }
             prop_assert!(next.is_none_or(|next| next > position), "the scan makes no progress");
-            seen.extend(rows.into_iter().map(|(key, ..)| key));
+            seen.extend(rows.into_iter().map(|row| row.key));
             from = next;
         }
         prop_assert!(seen.is_sorted_by_key(Position::of));

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes that count towards the node's memory until this is dropped.
 #[derive(Debug)]
-pub struct MemoryCharge {
+pub struct TransferCharge {
     total: Arc<AtomicU64>,
     bytes: u64,
 }
 
-impl MemoryCharge {
+impl TransferCharge {
     pub(super) fn new(total: Arc<AtomicU64>) -> Self {
         Self { total, bytes: 0 }
     }
@@ -22,7 +22,7 @@ impl MemoryCharge {
     }
 }
 
-impl Drop for MemoryCharge {
+impl Drop for TransferCharge {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -35,8 +35,8 @@ mod tests {
     #[test]
     fn charges_add_up_until_they_are_dropped() {
         let total = Arc::new(AtomicU64::new(0));
-        let mut first = MemoryCharge::new(total.clone());
-        let mut second = MemoryCharge::new(total.clone());
+        let mut first = TransferCharge::new(total.clone());
+        let mut second = TransferCharge::new(total.clone());
         first.set(10);
         second.set(5);
         first.set(3);
