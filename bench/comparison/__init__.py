@@ -1,4 +1,4 @@
-"""The implementation of bench/compare and bench/compare-report. bench/README.md describes the method."""
+"""The implementation of bench/compare. bench/README.md describes the method."""
 
 
 class Failure(Exception):

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
@@ -54,6 +55,12 @@ class Agent:
         if result.returncode != 0:
             raise RuntimeError(f"{command[0]} failed: {(result.stderr or result.stdout).strip()[-500:]}")
         return result.stdout
+
+    def post(self, url):
+        """Sends an empty JSON object, and returns the response."""
+        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with without_proxy.open(url, b"{}", timeout=5) as response:
+            return response.read().decode()
 
     def start(self, name, command, files):
         """Starts a process in the directory `name`, which keeps its data from an earlier start."""

@@ -1,22 +1,23 @@
 """Draws the README's charts as SVG. A chart has a column for each system and a row of bars for each result."""
 
 from html import escape
-from statistics import median
 
 from . import tables
 from .failover import WRITES_PER_SECOND
-from .performance import RATE_OF_RATIO
-from .systems import BASELINE
+from .systems import FSYNC
 from .workloads import CONNECTIONS
 
-WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 900, 16, 215, 22, 14, 62
+# The last workload is the worst for a sharded Quorate.
+CHART_WORKLOADS = ("set", "get", "http", "set-pipeline", "zipf-pipeline")
+CHART_LATENCIES = ("set_p50_ms", "get_p50_ms")
+WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 960, 16, 235, 24, 14, 58
 # The chart has its own background, because a page's theme need not match the browser's. The bars' colours are from the
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
 text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .heading { font-weight: 600 } .note { font-size: 12px; fill: #59636e }
 .page { fill: #ffffff; stroke: #d1d9e0 } line { stroke: #d1d9e0 }
-.quorate { fill: #0072b2 } .valkey { fill: #e69f00 }
+.quorate { fill: #0072b2 } .valkey { fill: #e69f00 } .etcd { fill: #009e73 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 } .note { fill: #9198a1 }
   .page { fill: #0d1117; stroke: #3d444d } line { stroke: #3d444d } .quorate { fill: #56b4e9 }
@@ -67,7 +68,7 @@ class Chart:
         value, text = cell
         if value > 0:
             width = max(1, value / largest * (self.column_width - VALUE_WIDTH))
-            style = "valkey" if self.systems[column].startswith("Valkey") else "quorate"
+            style = self.systems[column].partition(",")[0].lower()
             box = f'x="{x}" y="{self.y - 12}" width="{width:.1f}" height="{BAR_HEIGHT}"'
             self.elements.append(f'<rect {box} class="{style}"/>')
             x += width + 5
@@ -91,15 +92,16 @@ class Chart:
         )
 
 
-def table_rows(record, table, systems, label):
-    """Returns a table's rows for Chart.section. `label` formats a value."""
+def table_rows(record, table, rows, systems, label):
+    """Returns rows of a table for Chart.section. `label` formats a value."""
 
-    def cell(*key):
-        values = record.values(*key)
-        return (table.summarize(values), label(table.summarize(values))) if values else None
+    def cell(system, row):
+        if not (values := record.values(system, row)):
+            return None
+        value = table.summarize(values)
+        return value, label(value) + tables.pause_mark(record, system, row)
 
-    rows = table.labelled_rows(record)
-    return [(title, [cell(system, workload, metric) for system in systems]) for title, workload, metric in rows]
+    return [(row.title, [cell(system, row) for system in systems]) for row in rows]
 
 
 def source(record):
@@ -107,35 +109,38 @@ def source(record):
     cores = header["machines"][0]["cores"]
     shared = f"all servers and clients share {cores} cores"
     placement = f"separate machines with {cores} cores" if header["separate_machines"] else shared
-    valkey = header["versions"]["Valkey"]
-    return f"Two runs of bench/compare on {header['date'][:10]} at {header['commit']}, Valkey {valkey}; {placement}."
+    rivals = ", ".join(
+        f"{name} {header['versions'][name]}" for name in ("etcd", "Valkey") if name in header["versions"]
+    )
+    return f"bench/compare on {header['date'][:10]} at {header['commit']}, {rivals}; {placement}."
 
 
 def milliseconds(value):
     return f"{value:.{2 if value < 1 else 1 if value < 10 else 0}f} ms"
 
 
-def performance(record):
-    """Returns the chart of throughput and latency, or None if the record has no throughput."""
-    systems = [system for system in tables.RATES.systems(record) if not system.endswith("at a follower")]
-    if BASELINE not in systems:
-        return None
-    ratios = table_rows(record, tables.RATIOS, systems, "{:.2f}×".format)
-    for (_, cells), (_, workload, ratio) in zip(ratios, tables.RATIOS.labelled_rows(record)):
-        per_second = median(record.values(BASELINE, workload, RATE_OF_RATIO[ratio]))
-        cells[systems.index(BASELINE)] = (1, f"{per_second / 1000:.0f}k/s")
-    latencies = table_rows(record, tables.LATENCIES, systems, milliseconds)
-    # A single client's tail says little, because a stall delays only one of its requests.
-    latencies = [(label, cells) for label, cells in latencies if "one client, p99" not in label]
+def thousands(value):
+    return f"{value / 1000:.{1 if value < 10_000 else 0}f}k"
 
-    chart = Chart("Throughput and latency of Quorate and Valkey", systems)
-    heading = f"Throughput of {CONNECTIONS} concurrent clients, relative to Valkey with fsync always (higher is better)"
-    chart.section(heading, ratios)
-    chart.section("Latency (lower is better)", latencies)
+
+def performance(record, profile):
+    """Returns the chart of throughput and latency in one profile, or None if the record has no throughput."""
+    record = record.of_profile(profile)
+    # The single Valkey without a disk is the ceiling. The one with a disk is only in the tables.
+    if not (systems := [system for system in tables.RATES.systems(record) if system != FSYNC]):
+        return None
+    rates = [row for row in tables.RATES.measured_rows(record) if row.workload in CHART_WORKLOADS]
+    latencies = [row for row in tables.LATENCIES.measured_rows(record) if row.metric in CHART_LATENCIES]
+    chart = Chart(f"Throughput and latency of Quorate, etcd and Valkey, in the {profile} profile", systems)
+    heading = f"Requests per second from {CONNECTIONS} connections (higher is better)"
+    chart.section(heading, table_rows(record, tables.RATES, rates, systems, thousands))
+    heading = f"Median latency at {record.header['settings']['rate']:,} requests per second (lower is better)"
+    chart.section(heading, table_rows(record, tables.LATENCIES, latencies, systems, milliseconds), shared_scale=True)
     return chart.svg(
         [
-            "Quorate has three nodes, and acknowledges a write when two have it on disk. Clients connect to a leader.",
-            "Values are medians, and each row has its own scale. A dash marks a combination that is not measured.",
+            f"{profile.capitalize()} disk and network, with {tables.conditions(record, profile)}. "
+            "Each throughput has its own scale.",
+            "All but the single Valkey acknowledge a write when two servers have it on disk. etcd always uses gRPC.",
             source(record),
         ]
     )
@@ -151,12 +156,22 @@ def failover(record):
         ("Writes that failed after a timeout of 1 s or with an error (median)", tables.ERRORS, "{:,.0f}"),
         ("Acknowledged writes that were lost (worst trial)", tables.LOST, "{:,.0f}"),
     ):
-        chart.section(heading, table_rows(record, table, systems, label.format), shared_scale=True)
+        chart.section(
+            heading, table_rows(record, table, table.measured_rows(record), systems, label.format), shared_scale=True
+        )
     return chart.svg(
         [
             f"Lower is better. The same ioredis client in Sentinel mode sends {WRITES_PER_SECOND} writes per second to "
-            "three servers.",
+            "each cluster.",
             "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost.",
             source(record),
         ]
     )
+
+
+def write(record, directory):
+    """Draws every chart for which the record has samples."""
+    drawn = {f"performance-{profile}.svg": performance(record, profile) for profile in record.header["profiles"]}
+    for name, svg in {**drawn, "failover.svg": failover(record)}.items():
+        if svg:
+            (directory / name).write_text(svg)

@@ -1,4 +1,4 @@
-"""The machines of a benchmark: three for servers, and one for clients.
+"""The machines of a benchmark: one for each server, and one for the clients.
 
 Each machine runs agent.py, either through SSH or in a local network namespace. Nothing else differs between the two.
 """
@@ -9,6 +9,7 @@ import json
 import re
 import shlex
 import subprocess
+import sys
 import tarfile
 import time
 from contextlib import ExitStack, contextmanager, suppress
@@ -21,6 +22,10 @@ SOURCE = Path(__file__).parent
 CLEANUP_TIMEOUT_S = 60
 # This allows for a second election among Valkey's Sentinels.
 WAIT_TIMEOUT_S = 40
+PROFILES = ("local", "emulated")
+EMULATED_SYNC_S = 0.001
+# Jumbo frames, as in the networks of cloud providers.
+EMULATED_MTU = 9000
 
 
 class Machine:
@@ -28,6 +33,8 @@ class Machine:
         """`launch` converts a command into one that runs it on the machine."""
         self.name = name
         self.address = None
+        # The program and options under which servers run, if their syncs are slowed.
+        self.server_prefix = []
         source = (SOURCE / "agent.py").read_bytes()
         command = launch(["python3", "-c", f"import sys; exec(sys.stdin.buffer.read({len(source)}))", data_dir])
         # In its own session, the agent does not receive the terminal's Ctrl-C before it can be shut down in order.
@@ -53,6 +60,12 @@ class Machine:
     def start(self, name, *command, files=None):
         self.call("start", name, [str(argument) for argument in command], files or {})
         return Process(self, name, command)
+
+    def start_server(self, name, *command, files=None):
+        return self.start(name, *self.server_prefix, *command, files=files)
+
+    def sync_seconds(self):
+        return float(self.run(*self.server_prefix, "python3", "probe.py", "sync"))
 
     def close(self):
         with suppress(BrokenPipeError):
@@ -89,9 +102,25 @@ class Process:
 
 
 class Machines:
-    def __init__(self, machines):
+    def __init__(self, machines, separate):
         self.all = machines
         *self.servers, self.client = machines
+        # Namespaces share one machine.
+        self.distinct = machines if separate else [self.client]
+
+    def slow_down_syncs(self):
+        """Delays the syncs of servers, so that they take EMULATED_SYNC_S together with the real disk's time."""
+        first = self.servers[0]
+        first.server_prefix = with_delayed_syncs(1)
+        delay_us = max(1, round((EMULATED_SYNC_S - first.sync_seconds()) * 1e6))
+        for machine in self.servers:
+            machine.server_prefix = with_delayed_syncs(delay_us)
+
+    def conditions(self):
+        """Measures the median time of a server's sync, and of a round trip between two servers."""
+        one, other = self.servers[:2]
+        round_trip_s = float(one.run("python3", "probe.py", "round-trip", other.address))
+        return {"sync_ms": round(one.sync_seconds() * 1000, 3), "round_trip_ms": round(round_trip_s * 1000, 3)}
 
     def install(self, files):
         """Copies files to every machine. `files` maps a path in the agent's directory to a local path."""
@@ -119,6 +148,16 @@ class Machines:
             machine.call("reset")
 
 
+def with_delayed_syncs(delay_us):
+    """Returns the prefix of a command whose syncs are delayed.
+
+    A preloaded library would not reach etcd, because Go makes its system calls without libc. The seccomp filter stops
+    a server only at its syncs. With -DD, strace is outside the process group whose CPU time is measured.
+    """
+    options = "-DD --follow-forks --seccomp-bpf --quiet=all --output=/dev/null --trace=fsync,fdatasync"
+    return ["strace", *options.split(), f"--inject=fsync,fdatasync:delay_enter={delay_us}"]
+
+
 def owned_by_root(member):
     """An agent that runs as root restores a file's owner, and no other user exists in a user namespace."""
     member.uid = member.gid = 0
@@ -127,8 +166,11 @@ def owned_by_root(member):
 
 
 @contextmanager
-def connect(hosts, ssh, data_dir):
-    """Yields the machines, and cleans up on them afterwards. Without `hosts`, they are local network namespaces."""
+def connect(hosts, ssh, data_dir, servers, emulated):
+    """Yields the machines, and cleans up on them afterwards.
+
+    Without `hosts`, they are local network namespaces for this many servers, with an emulated network or direct links.
+    """
     with ExitStack() as cleanup:
 
         def add(name, launch):
@@ -136,7 +178,15 @@ def connect(hosts, ssh, data_dir):
             cleanup.callback(machine.close)
             return machine
 
-        yield Machines([over_ssh(add, ssh, host) for host in hosts] if hosts else in_namespaces(add))
+        if hosts:
+            machines = [over_ssh(add, ssh, host) for host in hosts]
+        else:
+            machines = in_namespaces(add, servers)
+            if emulated:
+                link_through_relay(machines, cleanup)
+            else:
+                link_directly(machines)
+        yield Machines(machines, separate=bool(hosts))
 
 
 def over_ssh(add, ssh, host):
@@ -150,21 +200,39 @@ def over_ssh(add, ssh, host):
     return machine
 
 
-def in_namespaces(add):
-    """Links every pair of namespaces directly, because a bridge would add CPU time to each packet."""
-    names = ("server-1", "server-2", "server-3", "client")
+def in_namespaces(add, servers):
+    names = [*(f"server-{number}" for number in range(1, servers + 1)), "client"]
     machines = [add(name, lambda command: ["unshare", "--net", *command]) for name in names]
     for number, machine in enumerate(machines, 1):
         machine.address = f"10.0.0.{number}"
         machine.run("ip", "link", "set", "lo", "up")
         machine.run("ip", "address", "add", machine.address, "dev", "lo")
+    return machines
+
+
+def link_directly(machines):
+    """Links every pair of namespaces, because a bridge would add CPU time to each packet."""
     for one, other in itertools.combinations(machines, 2):
         pid = other.call("identify")["pid"]
         one.run("ip", "link", "add", "name", other.name, "type", "veth", "peer", "name", one.name, "netns", pid)
     for one, other in itertools.permutations(machines, 2):
         one.run("ip", "link", "set", "dev", other.name, "up")
         one.run("ip", "route", "add", other.address, "dev", other.name, "src", one.address)
-    return machines
+
+
+def link_through_relay(machines, cleanup):
+    devices = [f"{machine.name}={machine.address}" for machine in machines]
+    command = ["unshare", "--net", sys.executable, SOURCE / "relay.py", *devices]
+    relay = cleanup.enter_context(
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+    )
+    if not relay.stdout.readline():
+        raise Fatal("the emulated profile needs access to /dev/net/tun; use --profiles local without it")
+    for machine in machines:
+        move = ["ip", "link", "set", "dev", machine.name, "netns", str(machine.call("identify")["pid"])]
+        machine.run("nsenter", f"--net=/proc/{relay.pid}/ns/net", *move)
+        machine.run("ip", "link", "set", "dev", machine.name, "mtu", EMULATED_MTU, "txqueuelen", 10_000, "up")
+        machine.run("ip", "route", "add", "10.0.0.0/24", "dev", machine.name, "src", machine.address)
 
 
 def wait_until(description, condition, processes):

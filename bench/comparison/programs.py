@@ -16,16 +16,17 @@ IOREDIS_VERSION = "6.2.0"
 VALKEY_VERSION_MIN = (9, 1)
 
 
-def find(configurations, load_generator):
+def find(configurations, load_generator, with_etcd):
     """Returns the local files to copy, by their path on the machines."""
     files = {f"bin/{configuration.program}": configuration.binary for configuration in configurations}
     files["bin/quorate-bench"] = load_generator
     for binary in files.values():
         if not (os.path.isfile(binary) and os.access(binary, os.X_OK)):
             raise Fatal(f"{binary} is not an executable file; run cargo build --release -p quorate -p bench")
-    for name in ("valkey-server", "valkey-cli", "valkey-benchmark"):
+    files["probe.py"] = SOURCE / "probe.py"
+    for name in ("valkey-server", "valkey-cli", "valkey-benchmark", *(["etcd"] if with_etcd else [])):
         if not (binary := shutil.which(name)):
-            raise Fatal(f"{name} is not on the PATH; bench/README.md shows how to install Valkey")
+            raise Fatal(f"{name} is not on the PATH; bench/README.md shows how to install it")
         files[f"bin/{name}"] = binary
         files.update(bundled_libraries(binary))
     return files
@@ -48,7 +49,7 @@ def install(machines, files, with_ioredis):
         machines.install(files)
 
 
-def versions(machines, configurations, with_ioredis):
+def versions(machines, configurations, with_ioredis, with_etcd):
     """Returns the programs' versions. Runs them on every machine, to detect an incompatible one before measuring."""
     found = {}
     try:
@@ -57,6 +58,8 @@ def versions(machines, configurations, with_ioredis):
                 build = json.loads(machine.run(configuration.program, "version", "--output", "json"))
                 found[configuration.name] = "{version}, commit {commit}, profile {profile}".format(**build)
             found["Valkey"] = re.search(r"v=(\S+)", machine.run("valkey-server", "--version"))[1]
+            if with_etcd:
+                found["etcd"] = re.search(r"Version: (\S+)", machine.run("etcd", "--version"))[1]
         machines.client.run("quorate-bench", "--version")
         if with_ioredis:
             found["Node.js"] = machines.client.run("node", "--version").strip().lstrip("v")

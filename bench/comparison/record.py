@@ -6,7 +6,7 @@ from pathlib import Path
 
 from . import Fatal
 
-FORMAT = 1
+FORMAT = 2
 
 
 class Record:
@@ -30,20 +30,24 @@ class Record:
         samples = ",\n".join(f"    {json.dumps(sample)}" for sample in self.samples)
         path.write_text(f'{header},\n  "samples": [\n{samples}\n  ]\n}}\n')
 
-    def add(self, system, workload, metrics):
+    def add(self, profile, system, workload, metrics):
         """Adds a sample, and shows it as progress."""
         metrics = {name: round(value, 4) if isinstance(value, float) else value for name, value in metrics.items()}
-        self.samples.append({"system": system, "workload": workload, **metrics})
-        print(f"{system:34} {workload:16}", *(f"{name}={value}" for name, value in metrics.items()), file=sys.stderr)
+        self.samples.append({"profile": profile, "system": system, "workload": workload, **metrics})
+        print(f"{system:34} {workload:18}", *(f"{name}={value}" for name, value in metrics.items()), file=sys.stderr)
 
-    def values(self, system, workload, metric):
-        samples = (sample for sample in self.samples if (sample["system"], sample["workload"]) == (system, workload))
-        return [sample[metric] for sample in samples if metric in sample]
+    def of_profile(self, profile):
+        return Record(self.header, [sample for sample in self.samples if sample["profile"] == profile])
+
+    def values(self, system, row):
+        """Returns the value of a table's row in each repeat."""
+        samples = [sample for sample in self.samples if sample["system"] == system]
+        return [sample[row.metric] for sample in samples if sample["workload"] == row.workload and row.metric in sample]
 
     def systems(self):
         """Returns the names of the systems, with those of Quorate first."""
         names = dict.fromkeys(sample["system"] for sample in self.samples)
-        return sorted(names, key=lambda name: name.startswith("Valkey"))
+        return sorted(names, key=lambda name: not name.startswith("Quorate"))
 
     def failures(self):
         return [sample for sample in self.samples if "failure" in sample]

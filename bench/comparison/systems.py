@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from . import Failure
 from .machines import wait_until
 
-BASELINE = "Valkey, fsync always"
-NO_PERSISTENCE = "Valkey, no persistence"
-WAITAOF = "Valkey, 2 replicas, WAITAOF"
+ETCD = "etcd, 3 members"
+WAITAOF = "Valkey, 3 servers, WAITAOF"
+FSYNC = "Valkey, 1 server, fsync"
+NO_PERSISTENCE = "Valkey, 1 server, no disk"
 MASTER_NAME = "quorate"
 FSYNC_ALWAYS = ("--appendonly", "yes", "--appendfsync", "always")
 
@@ -18,29 +19,25 @@ class Configuration:
     """A build of Quorate and its flags. `program` is the binary's name on the machines."""
 
     name: str
+    nodes: int
     binary: str
     flags: list
     program: str
 
 
-@dataclass(frozen=True)
-class Target:
-    """A server to which clients connect, and the name under which its results are recorded."""
-
-    name: str
-    system: "System"
-    host: str
-    port: int
-
-
 class System:
+    # The protocols of quorate-bench for the ordinary workloads, and for the one over HTTP.
+    protocol, http_protocol = "resp", None
     waitaof = False
-    lease_reads = False
 
-    def __init__(self, machines, name, port):
+    def __init__(self, machines, name, port, servers=3):
         self.machines, self.name, self.port = machines, name, port
-        self.hosts = [machine.address for machine in machines.servers]
+        self.hosts = [machine.address for machine in machines.servers[:servers]]
         self.servers = []
+
+    def endpoints(self, _protocol):
+        """Returns the addresses over which clients spread their connections."""
+        return [f"{host}:{self.port}" for host in self.hosts]
 
     def query(self, server, *command, port=None):
         """Sends a command from the server's own machine, so that a partition does not interfere."""
@@ -60,7 +57,7 @@ class System:
     def primary(self):
         """Returns the host to which all Sentinels direct clients, or None if they disagree."""
         command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
-        replies = [self.query(server, *command, port=self.sentinel_port) for server in range(3)]
+        replies = [self.query(server, *command, port=self.sentinel_port) for server in range(len(self.hosts))]
         agreed = replies[0] and all(reply == replies[0] for reply in replies)
         return replies[0][0] if agreed else None
 
@@ -70,24 +67,25 @@ class System:
 
 
 class Quorate(System):
-    lease_reads = True
+    http_protocol = "http"
     HTTP_PORT, PEER_PORT, RESP_PORT, CLUSTER_PORT = 17071, 17171, 17271, 17371
     sentinel_port = RESP_PORT
 
     def __init__(self, machines, configuration):
-        super().__init__(machines, configuration.name, self.RESP_PORT)
+        super().__init__(machines, configuration.name, self.RESP_PORT, configuration.nodes)
         self.configuration = configuration
 
     def start(self):
         seeds = ",".join(f"{host}:{self.PEER_PORT}" for host in self.hosts)
-        for node, machine in enumerate(self.machines.servers, 1):
+        for node, machine in enumerate(self.machines.servers[: len(self.hosts)], 1):
             host = machine.address
             command = (
-                f"{self.configuration.program} serve --id {node} --data-dir data --seeds {seeds} --bootstrap-expect 3"
+                f"{self.configuration.program} serve --id {node} --data-dir data --seeds {seeds}"
+                f" --bootstrap-expect {len(self.hosts)}"
                 f" --http {host}:{self.HTTP_PORT} --peer {host}:{self.PEER_PORT} --resp {host}:{self.RESP_PORT}"
                 f" --resp-cluster {host}:{self.CLUSTER_PORT} --allow-insecure yes"
             )
-            self.servers.append(machine.start("quorate", *command.split(), *self.configuration.flags))
+            self.servers.append(machine.start_server("quorate", *command.split(), *self.configuration.flags))
         self.wait_until("the start", lambda: self.replicated() and self.balanced_leaders())
 
     def groups(self):
@@ -113,15 +111,41 @@ class Quorate(System):
         leaders = [node - 1 for node in nodes]
         if len(leaders) == 1:
             return leaders if self.hosts[leaders[0]] == self.primary() else None
-        counts = [leaders.count(server) for server in range(3)]
+        counts = [leaders.count(server) for server in range(len(self.hosts))]
         return leaders if max(counts) - min(counts) <= 1 else None
 
-    def targets(self):
-        leaders = self.wait_until("balanced leaders", self.balanced_leaders)
-        servers = {self.name: leaders[0]}
-        if len(leaders) == 1:
-            servers[f"{self.name}, at a follower"] = (leaders[0] + 1) % 3
-        return [Target(name, self, self.hosts[server], self.port) for name, server in servers.items()]
+    def leader_host(self):
+        """Returns the host for a client with one address."""
+        return self.hosts[self.wait_until("balanced leaders", self.balanced_leaders)[0]]
+
+    def endpoints(self, protocol):
+        return [f"{host}:{self.HTTP_PORT if protocol == 'http' else self.port}" for host in self.hosts]
+
+
+class Etcd(System):
+    # gRPC is etcd's native API, and is faster than its JSON gateway.
+    protocol = http_protocol = "etcd"
+    PEER_PORT = 16386
+
+    def __init__(self, machines):
+        super().__init__(machines, ETCD, 16385)
+
+    def start(self):
+        members = ",".join(f"{host}=http://{host}:{self.PEER_PORT}" for host in self.hosts)
+        for machine in self.machines.servers[: len(self.hosts)]:
+            client, peer = f"http://{machine.address}:{self.port}", f"http://{machine.address}:{self.PEER_PORT}"
+            command = (
+                f"etcd --name {machine.address} --data-dir data --initial-cluster {members} --log-level error"
+                f" --listen-client-urls {client} --advertise-client-urls {client}"
+                f" --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+            )
+            self.servers.append(machine.start_server("etcd", *command.split()))
+        self.wait_until("the start", lambda: all(leader for leader, _ in self.leadership()))
+
+    def leadership(self):
+        urls = [f"http://{host}:{self.port}/v3/maintenance/status" for host in self.hosts]
+        statuses = [json.loads(self.machines.client.call("post", url)) for url in urls]
+        return [(status.get("leader"), status["raftTerm"]) for status in statuses]
 
 
 class Valkey(System):
@@ -137,7 +161,7 @@ class Valkey(System):
             if server > 0:
                 settings.append(f"replicaof {self.hosts[0]} {self.port}")
             files = {"valkey.conf": "\n".join(settings) + "\n"}
-            self.servers.append(machine.start(f"valkey-{self.port}", *command, files=files))
+            self.servers.append(machine.start_server(f"valkey-{self.port}", *command, files=files))
             self.wait_until("the start", lambda server=server: self.query(server, "PING"))
         self.wait_until("the replicas", lambda: self.replicates_from(0))
 
@@ -150,8 +174,12 @@ class Valkey(System):
     def leadership(self):
         return None
 
-    def targets(self):
-        return [Target(self.name, self, self.hosts[0], self.port)]
+    def leader_host(self):
+        return self.hosts[0]
+
+    def endpoints(self, _protocol):
+        # Replicas refuse writes, and their reads can be stale.
+        return [f"{self.hosts[0]}:{self.port}"]
 
 
 class ValkeyWithSentinel(Valkey):
@@ -165,7 +193,7 @@ class ValkeyWithSentinel(Valkey):
 
     def start(self):
         super().start()
-        for machine in self.machines.servers:
+        for machine in self.machines.servers[: len(self.hosts)]:
             settings = [
                 f"bind {machine.address}",
                 f"port {self.sentinel_port}",
@@ -187,13 +215,11 @@ class ValkeyWithSentinel(Valkey):
         return primary and self.replicates_from(self.hosts.index(primary))
 
 
-def baseline(machines):
-    return Valkey(machines, BASELINE, 16379, FSYNC_ALWAYS)
-
-
 RIVALS = {
-    "no-persistence": lambda machines: Valkey(machines, NO_PERSISTENCE, 16380, ()),
+    "etcd": Etcd,
     "waitaof": lambda machines: Valkey(machines, WAITAOF, 16381, FSYNC_ALWAYS, replicas=2, waitaof=True),
+    "fsync": lambda machines: Valkey(machines, FSYNC, 16379, FSYNC_ALWAYS),
+    "no-disk": lambda machines: Valkey(machines, NO_PERSISTENCE, 16380, ()),
 }
 SENTINEL_RIVALS = {
     "sentinel-5s": lambda machines: ValkeyWithSentinel(machines, 5),

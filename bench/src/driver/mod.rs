@@ -4,15 +4,12 @@
 
 pub(crate) mod etcd;
 pub(crate) mod http;
-pub(crate) mod memcached;
 pub(crate) mod pipelining;
 pub(crate) mod resp;
 pub(crate) mod target;
 
 use std::future::Future;
 use std::time::Instant;
-
-use anyhow::ensure;
 
 use self::resp::cluster::{self, ClusterDriver};
 use self::target::Endpoints;
@@ -84,17 +81,14 @@ pub(crate) fn run(load: &LoadArguments) -> anyhow::Result<Vec<Measured>> {
             load::run(&http::HttpDriver::new(endpoints(http::ENDPOINT)?, shape, load.consistency), load)
         }
         Protocol::Resp => {
-            load::run(&resp::RespDriver::new(endpoints(resp::ENDPOINT)?, shape, load.consistency), load)
+            let protocol = resp::Resp { shape, consistency: load.consistency, waitaof: load.waitaof };
+            load::run(&resp::RespDriver::new(endpoints(resp::ENDPOINT)?, protocol), load)
         }
         Protocol::RespCluster => {
             load::run(&ClusterDriver::new(endpoints(cluster::ENDPOINT)?, shape, load.consistency), load)
         }
         Protocol::Etcd => {
             load::run(&etcd::EtcdDriver::new(endpoints(etcd::ENDPOINT)?, shape, load.consistency)?, load)
-        }
-        Protocol::Memcached => {
-            ensure!(load.consistency.is_none(), "memcached does not support --consistency");
-            load::run(&memcached::MemcachedDriver::new(endpoints(memcached::ENDPOINT)?, shape)?, load)
         }
     }
 }

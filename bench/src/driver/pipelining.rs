@@ -1,6 +1,6 @@
-//! Pipelining for protocols whose replies arrive in request order on one byte stream: HTTP/1.1, RESP and
-//! memcached. Replies are read while the batch is being written, so that full socket buffers cannot deadlock
-//! the two sides.
+//! Pipelining for protocols whose replies arrive in request order on one byte stream: HTTP/1.1 and RESP.
+//! Replies are read while the batch is being written, so that full socket buffers cannot deadlock the two
+//! sides.
 
 use std::time::Instant;
 
@@ -26,6 +26,21 @@ pub(crate) trait Protocol: Clone + Send + Sync + 'static {
     /// Decodes the reply to `request` at the start of `input`, and returns it with its length. Returns `None`
     /// if it is incomplete.
     fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>>;
+
+    /// Returns the command that must follow these requests before their replies count, if there is one.
+    fn confirmation(&self, _requests: &[Request]) -> Option<Confirmation> {
+        None
+    }
+}
+
+/// A command that confirms the writes before it, such as `WAITAOF`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Confirmation {
+    /// The encoded command.
+    pub(crate) command: &'static [u8],
+    /// Returns the length of the reply at the start of the input, or `None` if it is incomplete. Fails unless
+    /// the reply confirms the writes.
+    pub(crate) decode: fn(&[u8]) -> anyhow::Result<Option<usize>>,
 }
 
 /// One connection of such a protocol.
@@ -47,19 +62,49 @@ impl<P: Protocol> StreamConnection<P> {
     pub(crate) fn over(stream: TcpStream, protocol: P) -> Self {
         Self { stream, protocol, output: Vec::new(), input: BytesMut::new() }
     }
-}
 
-impl<P: Protocol> Connection for StreamConnection<P> {
-    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
-        self.output.clear();
-        for request in requests.iter() {
-            self.protocol.encode(*request, &mut self.output);
-        }
+    /// Sends the output, and reads one reply for each request.
+    async fn exchange(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
         let (reader, writer) = self.stream.split();
         tokio::try_join!(
             write(writer, &self.output),
             read(reader, &mut self.input, &self.protocol, requests, replies)
         )?;
+        Ok(())
+    }
+
+    /// Reads the reply to a confirmation.
+    async fn confirm(&mut self, confirmation: Confirmation) -> anyhow::Result<()> {
+        loop {
+            if let Some(used) = (confirmation.decode)(&self.input)? {
+                self.input.advance(used);
+                return Ok(());
+            }
+            ensure!(self.input.len() <= REPLY_BYTES_MAX, "reply exceeds {REPLY_BYTES_MAX} bytes");
+            let count = self.stream.read_buf(&mut self.input).await.context("read the confirmation")?;
+            ensure!(count > 0, "the server closed the connection");
+        }
+    }
+}
+
+impl<P: Protocol> Connection for StreamConnection<P> {
+    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
+        self.output.clear();
+        for request in requests {
+            self.protocol.encode(*request, &mut self.output);
+        }
+        if let Some(confirmation) = self.protocol.confirmation(requests) {
+            self.output.extend_from_slice(confirmation.command);
+            // If the confirmation fails or times out, the caller must not see any reply.
+            let mut unconfirmed = Vec::new();
+            self.exchange(requests, &mut unconfirmed).await?;
+            self.confirm(confirmation).await?;
+            let at = Instant::now();
+            replies.extend(unconfirmed.into_iter().map(|reply| TimedReply { at, ..reply }));
+        } else {
+            self.exchange(requests, replies).await?;
+        }
+        ensure!(self.input.is_empty(), "{} unexpected bytes after the last reply", self.input.len());
         Ok(())
     }
 }
@@ -90,7 +135,6 @@ async fn read<P: Protocol>(
         }
         ensure!(input.len() <= REPLY_BYTES_MAX, "reply exceeds {REPLY_BYTES_MAX} bytes");
     }
-    ensure!(input.is_empty(), "{} unexpected bytes after the last reply", input.len());
     Ok(())
 }
 

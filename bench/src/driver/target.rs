@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use tokio::net::{TcpStream, lookup_host};
 
 /// The URL schemes that an endpoint may have. They are ignored.
@@ -14,16 +14,16 @@ const SCHEMES: [&str; 2] = ["http://", "redis://"];
 pub(crate) struct Endpoint(String);
 
 impl FromStr for Endpoint {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         let bare = SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
         let bare = bare.strip_suffix('/').unwrap_or(bare);
         match bare.rsplit_once(':') {
             Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
                 Ok(Self(bare.to_owned()))
             }
-            _ => Err("expected HOST:PORT, such as 127.0.0.1:7070 or http://127.0.0.1:7070".into()),
+            _ => bail!("expected HOST:PORT, such as 127.0.0.1:7070 or http://127.0.0.1:7070"),
         }
     }
 }
@@ -51,18 +51,12 @@ pub(crate) struct Endpoints(Vec<Endpoint>);
 impl Endpoints {
     /// Returns the given endpoints, or `default` if there are none.
     pub(crate) fn new(given: &[Endpoint], default: &str) -> anyhow::Result<Self> {
-        let default = || default.parse().map(|endpoint| vec![endpoint]).map_err(anyhow::Error::msg);
-        Ok(Self(if given.is_empty() { default()? } else { given.to_vec() }))
+        Ok(Self(if given.is_empty() { vec![default.parse()?] } else { given.to_vec() }))
     }
 
     /// Returns the endpoint for connection number `index`.
     pub(crate) fn of(&self, index: u64) -> &Endpoint {
         &self.0[index as usize % self.0.len()]
-    }
-
-    /// How many there are.
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
     }
 }
 

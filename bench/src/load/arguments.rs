@@ -1,13 +1,11 @@
 //! Command-line arguments of the load generator.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use quorate_common::config::units::{ParseError, strict_duration};
-use serde::{Deserialize, Serialize};
 
 use super::mix::{Distribution, Mix, Ycsb};
 use crate::driver::target::Endpoint;
@@ -33,8 +31,6 @@ pub(crate) enum Protocol {
     RespCluster,
     /// etcd's gRPC API, version 3.
     Etcd,
-    /// memcached's text protocol.
-    Memcached,
 }
 
 impl Protocol {
@@ -45,7 +41,6 @@ impl Protocol {
             Self::Resp => "resp",
             Self::RespCluster => "resp-cluster",
             Self::Etcd => "etcd",
-            Self::Memcached => "memcached",
         }
     }
 }
@@ -82,6 +77,10 @@ pub(crate) struct LoadArguments {
     /// Read consistency level, if the server supports it.
     #[arg(long, value_enum)]
     pub(crate) consistency: Option<Consistency>,
+    /// Follow each batch that writes with `WAITAOF 1 1 0`, so that Redis or Valkey acknowledges it only when
+    /// the primary and one replica have it on disk.
+    #[arg(long)]
+    pub(crate) waitaof: bool,
     /// Number of connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CONNECTIONS_MAX))]
     pub(crate) connections: u64,
@@ -140,9 +139,6 @@ pub(crate) struct LoadArguments {
     /// Random seed for keys, operations and values.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// Label of this run for `quorate-bench ratios`, as SYSTEM/WORKLOAD.
-    #[arg(long, value_name = "SYSTEM/WORKLOAD")]
-    pub(crate) label: Option<Label>,
     /// Write all results as JSON to this file, or with `-` to stdout instead of the table.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
@@ -175,6 +171,7 @@ impl LoadArguments {
             "--duration and --interval must be at least 1ms"
         );
         ensure!(self.threads <= self.connections, "--threads must not exceed --connections");
+        ensure!(!self.waitaof || self.protocol == Protocol::Resp, "--waitaof needs the protocol resp");
         let slow = |rate: &u64| *rate < self.threads;
         ensure!(!self.rates().iter().flatten().any(slow), "the rate must be at least the number of threads");
         Ok(())
@@ -183,26 +180,6 @@ impl LoadArguments {
     /// Returns the rate of each run. `None` means a closed loop.
     pub(crate) fn rates(&self) -> Vec<Option<u64>> {
         if self.sweep.is_empty() { vec![self.rate] } else { self.sweep.iter().copied().map(Some).collect() }
-    }
-}
-
-/// The system and workload of a run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Label {
-    pub(crate) system: String,
-    pub(crate) workload: String,
-}
-
-impl FromStr for Label {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.split_once('/') {
-            Some((system, workload)) if !system.is_empty() && !workload.is_empty() => {
-                Ok(Self { system: system.into(), workload: workload.into() })
-            }
-            _ => Err("expected SYSTEM/WORKLOAD, such as quorate/set-64"),
-        }
     }
 }
 
@@ -273,6 +250,7 @@ mod tests {
         for line in ["http --threads 2 --connections 1", "http --duration 0s", "http --threads 2 --rate 1"] {
             assert!(parsed(line).unwrap().check().is_err(), "{line}");
         }
-        assert!(parsed("http --label x").is_err() && parsed("http --label a/b").is_ok());
+        assert!(parsed("resp --waitaof").unwrap().check().is_ok());
+        assert!(parsed("http --waitaof").unwrap().check().is_err());
     }
 }

@@ -6,12 +6,12 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Instant;
 
 use anyhow::Context;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::window::Window;
 
 /// The total resource usage of all server processes.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub(crate) struct Cost {
     /// CPU time, user and system.
     pub(crate) cpu_us: f64,

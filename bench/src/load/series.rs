@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::recorder::{Interval, Recorder};
 use super::us;
 
 /// The measurements of one interval. A latency counts in the interval in which its reply arrived.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Sample {
     /// End of the interval, seconds from the beginning of the window.
     pub(crate) at_s: f64,

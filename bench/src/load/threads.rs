@@ -47,7 +47,8 @@ impl LoadThreads {
         rate: Option<u64>,
         choice: &Arc<Workload>,
     ) -> anyhow::Result<Self> {
-        let ((ready, connected), (run, running)) = (channel(), channel());
+        let (ready, connected) = channel();
+        let (run, running) = channel();
         let mut load_threads =
             Self { threads: Vec::new(), starts: Vec::new(), open: rate.is_some(), running };
         for thread in 0..load.threads {

@@ -29,8 +29,7 @@ type Latency<T> = (&'static str, fn(&T) -> f64);
 /// Writes the page.
 pub(crate) fn write(report: &Report, out: &mut impl Write) -> anyhow::Result<()> {
     let machine = &report.machine;
-    let label = report.label.as_ref().map(|label| format!(": {} {}", label.system, label.workload));
-    let title = escape(&format!("quorate-bench{}", label.unwrap_or_default()));
+    let title = "quorate-bench";
     let plots: String = sweep(&report.runs) + &report.runs.iter().map(of_run).collect::<String>();
     write!(
         out,
@@ -111,15 +110,15 @@ mod tests {
 
     #[test]
     fn page_is_self_contained() {
-        let page = page(&sample("a<b", "set", 10.0, None));
+        let page = page(&sample(10.0, None));
         assert_eq!(page.matches("<svg").count(), 3);
         assert!(!page.contains("src=") && !page.contains("href=") && !page.contains("http"));
-        assert!(page.contains("a&lt;b set") && page.contains("&lt;busy&gt;"));
+        assert!(page.contains("&lt;busy&gt;"));
     }
 
     #[test]
     fn a_sweep_is_drawn_as_throughput_against_latency() {
-        let mut report = sample("a", "set", 10.0, Some(12));
+        let mut report = sample(10.0, Some(12));
         report.runs.push(report.runs[0].clone());
         let page = page(&report);
         assert_eq!(page.matches("<svg").count(), 7);

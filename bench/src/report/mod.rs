@@ -1,7 +1,6 @@
 //! Benchmark reports as text, JSON and HTML. All formats render the same [`summary`].
 
 mod html;
-pub(crate) mod json;
 mod plot;
 pub(crate) mod summary;
 mod text;
@@ -27,10 +26,16 @@ pub(crate) fn write(load: &LoadArguments, measured: &[Measured]) -> anyhow::Resu
         create(path, |out| html::write(&report, out))?;
     }
     match &load.json {
-        Some(_) if to_stdout => json::write(&report, &mut std::io::stdout().lock()),
-        Some(path) => create(path, |out| json::write(&report, out)),
+        Some(_) if to_stdout => write_json(&report, &mut std::io::stdout().lock()),
+        Some(path) => create(path, |out| write_json(&report, out)),
         None => Ok(()),
     }
+}
+
+/// Writes a report as one line.
+fn write_json(report: &Report, out: &mut impl Write) -> anyhow::Result<()> {
+    serde_json::to_writer(&mut *out, report)?;
+    Ok(writeln!(out)?)
 }
 
 /// Writes a file.

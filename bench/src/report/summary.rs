@@ -4,17 +4,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::load::arguments::{Label, LoadArguments};
+use crate::load::arguments::LoadArguments;
 use crate::load::cpu_cost::Cost;
 use crate::load::mix::Kind;
 use crate::load::recorder::{Counted, histogram};
 use crate::load::series::Sample;
 use crate::load::{Measured, us};
 
-/// The report format version. Readers reject any other.
-pub(crate) const FORMAT: u32 = 1;
+/// The version of the JSON report.
+const FORMAT: u32 = 1;
 /// Percentiles of the distribution.
 const PERCENTILES: [f64; 18] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995,
@@ -22,7 +22,7 @@ const PERCENTILES: [f64; 18] = [
 ];
 
 /// A command's whole result.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Report {
     pub(crate) format: u32,
     /// Version of this program.
@@ -30,13 +30,12 @@ pub(crate) struct Report {
     /// When it was written, seconds since 1970.
     pub(crate) written_s: u64,
     pub(crate) machine: Machine,
-    pub(crate) label: Option<Label>,
     pub(crate) load: Load,
     pub(crate) runs: Vec<Run>,
 }
 
 /// Where it was measured.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     pub(crate) cpu: String,
     pub(crate) cores: usize,
@@ -44,7 +43,7 @@ pub(crate) struct Machine {
 }
 
 /// The load settings.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Load {
     pub(crate) protocol: String,
     pub(crate) endpoints: Vec<String>,
@@ -64,7 +63,7 @@ pub(crate) struct Load {
 }
 
 /// The results of one run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Run {
     /// The target rate in operations per second, or `None` in a closed loop.
     pub(crate) rate: Option<u64>,
@@ -84,7 +83,7 @@ pub(crate) struct Run {
 }
 
 /// One kind of operation.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
     pub(crate) operation: String,
     pub(crate) count: u64,
@@ -94,7 +93,7 @@ pub(crate) struct Row {
 }
 
 /// Summary statistics of a latency histogram.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Latencies {
     pub(crate) mean_us: f64,
     pub(crate) p50_us: f64,
@@ -113,7 +112,6 @@ impl Report {
             version: env!("CARGO_PKG_VERSION").into(),
             written_s: written.as_secs(),
             machine: Machine::this(),
-            label: load.label.clone(),
             load: Load::new(load),
             runs: measured.iter().map(Run::new).collect::<anyhow::Result<_>>()?,
         })
@@ -211,7 +209,7 @@ impl Latencies {
 
 /// Returns a sample report for tests.
 #[cfg(test)]
-pub(crate) fn sample(system: &str, workload: &str, per_second: f64, rate: Option<u64>) -> Report {
+pub(crate) fn sample(per_second: f64, rate: Option<u64>) -> Report {
     let latencies =
         Latencies { mean_us: 1.5, p50_us: 1.0, p90_us: 2.0, p99_us: 3.0, p999_us: 4.0, max_us: 5.0 };
     let row = Row { operation: "set".into(), count: 20, per_second, latencies: latencies.clone() };
@@ -227,7 +225,7 @@ pub(crate) fn sample(system: &str, workload: &str, per_second: f64, rate: Option
         series: vec![at(1.0), at(2.0)],
         distribution: vec![(0.0, 1.0), (50.0, 1.0), (99.0, 3.0), (100.0, 5.0)],
     };
-    let arguments = crate::load::arguments::parsed(&format!("resp --label {system}/{workload}"));
+    let arguments = crate::load::arguments::parsed("resp");
     let arguments = arguments.expect("arguments that parse");
     Report { runs: vec![run], ..Report::new(&arguments, &[]).expect("a report of nothing") }
 }

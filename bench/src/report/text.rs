@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_table_has_rate_and_quantiles() {
-        let table = table(&sample("quorate", "set", 10.0, None));
+        let table = table(&sample(10.0, None));
         let row = table.lines().find(|line| line.starts_with("set")).unwrap();
         let cells: Vec<&str> = row.split_whitespace().collect();
         assert_eq!(cells, ["set", "20", "10", "1", "2", "3", "4", "5"]);
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn open_loop_shows_rate_and_wait_times() {
-        let table = table(&sample("quorate", "set", 10.0, Some(15)));
+        let table = table(&sample(10.0, Some(15)));
         assert!(table.contains("15 operations per second"), "{table}");
         assert!(table.lines().any(|line| line.starts_with("wait")), "{table}");
     }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::http::find;
-use super::pipelining::{Protocol, StreamConnection};
+use super::pipelining::{Confirmation, Protocol, StreamConnection};
 use super::target::{Endpoint, Endpoints};
 use super::{Driver, Reply, Request};
 use crate::load::arguments::Consistency;
@@ -19,6 +19,8 @@ use crate::load::keys::Shape;
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7270";
 /// The maximum size of a reply during connection setup, in bytes.
 const SETUP_REPLY_BYTES_MAX: usize = 1 << 20;
+/// `WAITAOF 1 1 0`: waits without a timeout for the local disk and that of one replica.
+const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
 /// Opens connections to servers that serve every key.
 #[derive(Debug, Clone)]
@@ -28,9 +30,9 @@ pub(crate) struct RespDriver {
 }
 
 impl RespDriver {
-    /// Creates a driver for these endpoints. Only Quorate supports a `consistency`.
-    pub(crate) fn new(endpoints: Endpoints, shape: Shape, consistency: Option<Consistency>) -> Self {
-        Self { endpoints, protocol: Resp { shape, consistency } }
+    /// Creates a driver for these endpoints.
+    pub(crate) fn new(endpoints: Endpoints, protocol: Resp) -> Self {
+        Self { endpoints, protocol }
     }
 }
 
@@ -46,7 +48,10 @@ impl Driver for RespDriver {
 #[derive(Debug, Clone)]
 pub(crate) struct Resp {
     pub(crate) shape: Shape,
+    /// Only Quorate supports this.
     pub(crate) consistency: Option<Consistency>,
+    /// Whether a batch with a write waits for the disks of the primary and of one replica.
+    pub(crate) waitaof: bool,
 }
 
 impl Resp {
@@ -110,6 +115,22 @@ impl Protocol for Resp {
         };
         Ok(Some((reply, used)))
     }
+
+    fn confirmation(&self, requests: &[Request]) -> Option<Confirmation> {
+        let needed = self.waitaof && requests.iter().any(|request| matches!(request, Request::Set(_)));
+        needed.then_some(Confirmation { command: WAITAOF, decode: decode_waitaof })
+    }
+}
+
+/// Decodes the reply to [`WAITAOF`]: the number of local and of remote disks that have the writes.
+fn decode_waitaof(input: &[u8]) -> anyhow::Result<Option<usize>> {
+    let Some((value, used)) = Value::read(input)? else { return Ok(None) };
+    match &value {
+        Value::Array(counts) if matches!(counts[..], [Value::Integer(1..), Value::Integer(1..)]) => {
+            Ok(Some(used))
+        }
+        _ => bail!("WAITAOF did not confirm the writes: {value:?}"),
+    }
 }
 
 /// The fast path for `+OK` and complete bulk strings, which are nearly all replies. Returns `None` for
@@ -130,7 +151,35 @@ mod tests {
     use super::*;
 
     fn resp() -> Resp {
-        Resp { shape: Shape::new(4, 3, 1), consistency: None }
+        Resp { shape: Shape::new(4, 3, 1), consistency: None, waitaof: false }
+    }
+
+    #[tokio::test]
+    async fn write_counts_only_when_waitaof_confirms_it() {
+        use crate::driver::Connection;
+
+        for (confirmation, confirmed) in
+            [("*2\r\n:1\r\n:2\r\n", true), ("*2\r\n:1\r\n:0\r\n", false), ("-ERR\r\n", false), ("", false)]
+        {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
+            let mut connection = Resp { waitaof: true, ..resp() }.connect(&endpoint).await.unwrap();
+            let (mut server, _) = listener.accept().await.unwrap();
+            server.write_all(format!("+OK\r\n{confirmation}").as_bytes()).await.unwrap();
+            server.shutdown().await.unwrap();
+            let mut replies = Vec::new();
+            let result = connection.execute(&[Request::Set(1)], &mut replies).await;
+            assert_eq!(result.is_ok(), confirmed, "{confirmation:?}");
+            assert_eq!(replies.len(), usize::from(confirmed), "{confirmation:?}");
+        }
+    }
+
+    #[test]
+    fn only_batches_with_a_write_wait_for_the_disks() {
+        let waiting = Resp { waitaof: true, ..resp() };
+        assert!(waiting.confirmation(&[Request::Get(1), Request::Set(1)]).is_some());
+        assert!(waiting.confirmation(&[Request::Get(1)]).is_none());
+        assert!(resp().confirmation(&[Request::Set(1)]).is_none());
     }
 
     #[test]
