@@ -78,7 +78,13 @@ async fn versions_increase_across_delete_expiry_and_restart() -> anyhow::Result<
         let mut versions = vec![set(node, "probe", "a").await?];
         let deleted = Client::default().execute(node, "probe", &Input::Delete).await;
         versions.push(deleted.output.and_then(|o| o.version()).context("a delete without version")?);
-        versions.push(set(node, "probe", "b").await?);
+        let expiring = Input::Set { value: "b".into(), ttl_ms: Some(1) };
+        let written = Client::default().execute(node, "probe", &expiring).await;
+        versions.push(written.output.and_then(|o| o.version()).context("a write without version")?);
+        wait::until("the key expires", FAILOVER_MAX, async || {
+            get(node, "probe", Consistency::Linearizable).await.ok()?.is_none().then_some(())
+        })
+        .await?;
         let group = admin::group_of(cluster, "probe").await?;
         versions.push(set(node, "probe", "c").await?);
         admin::snapshot(node, group).await?;

@@ -327,6 +327,26 @@ mod tests {
         assert!(read_age(lease) * 5 <= lease * 4, "{:?}", read_age(lease));
     }
 
+    #[cfg(feature = "simulation")]
+    #[test]
+    fn suspend_is_detected_until_a_later_round_renews_the_detector() {
+        use std::rc::Rc;
+
+        use quorate_base::simulation::{Fixed, enter};
+
+        let _before = enter(Rc::new(Fixed(0)));
+        let detector = SuspendDetector::since_now();
+        let earlier_round = SuspendDetector::since_now();
+        assert!(detector.no_suspend_since());
+
+        let _after = enter(Rc::new(Fixed(SUSPEND_TOLERANCE_MS + 1)));
+        assert!(!detector.no_suspend_since());
+        detector.renew(&earlier_round);
+        assert!(!detector.no_suspend_since(), "a round that began before the suspend proves nothing");
+        detector.renew(&SuspendDetector::since_now());
+        assert!(detector.no_suspend_since());
+    }
+
     #[test]
     fn vote_hold_off_lasts_one_lease_after_restart() {
         let now = Instant::now();
