@@ -12,6 +12,8 @@ const STORE: &[&str] = &["raft-store"];
 const PRODUCT: &[&str] = &["src", "raft-store"];
 const WORKSPACE: &[&str] = &["src", "raft-store", "cluster-tests", "bench"];
 const THIS_FILE: &str = "src/quorate/tests/architecture.rs";
+/// `max_width` in `rustfmt.toml`.
+const COLUMNS_MAX: usize = 110;
 
 /// A Rust file. `path` is relative to the workspace root.
 struct Source {
@@ -163,6 +165,23 @@ fn every_module_has_a_doc_comment() {
     }
 }
 
+#[test]
+fn loops_are_written_with_for() {
+    for Source { path, text } in sources(WORKSPACE) {
+        assert!(path == THIS_FILE || !text.contains(".for_each("), "{path} uses for_each instead of a loop");
+    }
+}
+
+/// rustfmt does not wrap comments.
+#[test]
+fn comments_are_no_wider_than_the_code() {
+    for Source { path, text } in sources(WORKSPACE) {
+        for line in text.lines().filter(|line| line.trim_start().starts_with("//")) {
+            assert!(line.chars().count() <= COLUMNS_MAX, "{path} has a comment that is too wide: {line}");
+        }
+    }
+}
+
 /// Returns the paths of the Markdown documents.
 fn documents() -> Vec<PathBuf> {
     let mut documents = Vec::new();
@@ -173,7 +192,6 @@ fn documents() -> Vec<PathBuf> {
         "docs/guides",
         "docs/operations",
         "docs/reference",
-        "docs/internals",
         "docs/design",
     ];
     for dir in ["", "raft-store", "cluster-tests", "bench"].into_iter().chain(book) {
