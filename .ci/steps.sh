@@ -7,6 +7,7 @@ PATH+=:/usr/sbin:/sbin
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 readonly TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
+failed_steps=()
 
 # Prints the CPU time of all child processes that have exited, in seconds.
 cpu_seconds() {
@@ -15,25 +16,67 @@ cpu_seconds() {
     echo $(((fields[15] + fields[16]) / $(getconf CLK_TCK)))
 }
 
-# step NAME COMMAND…: runs the command and reports its duration. Exits if it fails.
-# If STEPS is set, only the steps whose names match that regular expression run.
-step() {
-    local name="$1" start=$SECONDS cpu_start
-    [[ $name =~ ^(${STEPS:-.*})$ ]] || return 0
+# Makes this script and its children record each step in docs/validation.md, and resume from that record.
+record_steps() {
+    local names
+    [[ -z ${LIST_STEPS:-} ]] || return 0
+    # The record lists every step from the start, so that an interrupted run shows what it has skipped.
+    names=$(LIST_STEPS=1 ".ci/${0##*/}")
+    # shellcheck disable=SC2086 # Each name is one word.
+    .ci/validation begin $names
+    export RECORD_STEPS=1
+}
+
+# If STEPS is set, only the steps whose names match that regular expression run. LIST_STEPS prints the names instead.
+is_selected() {
+    [[ -z ${LIST_STEPS:-} ]] || { echo "$1"; return 1; }
+    [[ $1 =~ ^(${STEPS:-.*})$ ]]
+}
+
+# run_step NAME COMMAND…: runs the command, and reports its result and its duration.
+run_step() {
+    local name="$1" start=$SECONDS cpu_start result=passed
     steps_run=$((${steps_run:-0} + 1))
     cpu_start=$(cpu_seconds)
     shift
     printf '\n== %s: %s\n' "$name" "$*"
-    if ! "$@"; then
+    if "$@"; then
+        printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
+    else
         printf '== %s: FAILED after %d s\n' "$name" $((SECONDS - start))
-        exit 1
+        result=failed
     fi
-    printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
+    [[ -z ${RECORD_STEPS:-} ]] || .ci/validation add "$name" $result $((SECONDS - start)) || exit
+    [[ $result == passed ]]
+}
+
+# step NAME COMMAND…: runs a check. A failure ends the script, unless the steps are recorded.
+step() {
+    is_selected "$1" || return 0
+    if [[ -z ${RECORD_STEPS:-} ]]; then
+        run_step "$@" || exit
+    elif .ci/validation passed "$1"; then
+        printf '\n== %s: passed earlier\n' "$1"
+        steps_run=$((${steps_run:-0} + 1))
+    else
+        run_step "$@" || failed_steps+=("$1")
+    fi
+}
+
+# prerequisite NAME COMMAND…: builds or installs something for later steps, so it runs even if it has passed earlier.
+prerequisite() {
+    is_selected "$1" || return 0
+    run_step "$@" || exit
 }
 
 # Prints the verdict. A selection may match nothing in one script, because .ci/full passes it on to .ci/run.
 report_steps() {
-    if [[ -z ${steps_run:-} ]]; then
+    [[ -z ${LIST_STEPS:-} ]] || return 0
+    [[ -z ${RECORD_STEPS:-} ]] || printf '\n== %s\n' "$(.ci/validation summary)"
+    if ((${#failed_steps[@]})); then
+        printf '\n== FAILED: %s\n' "${failed_steps[*]}"
+        return 1
+    elif [[ -z ${steps_run:-} ]]; then
         printf '\n== no step of %s matches STEPS=%s\n' "$0" "$STEPS"
     else
         printf '\n== all%s passed in %d s\n' "${STEPS:+ $steps_run selected steps}" "$SECONDS"
