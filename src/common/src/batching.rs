@@ -1,4 +1,4 @@
-//! Batches, in which concurrent requests share one execution (`docs/internals/life-of-a-command.md`).
+//! Batches, in which concurrent requests share one execution (`docs/design/request-path.md`).
 //!
 //! A request joins an open batch, or opens one, and waits for its completion. The request that opens a batch
 //! spawns the task that executes it, so no request is delayed or cancelled with another. A batch is closed
