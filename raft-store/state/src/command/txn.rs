@@ -3,15 +3,17 @@
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::reply_budget::ReplyBudget`].
 
-use std::collections::BTreeMap;
-
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::WORK_BYTES_MAX;
 
 use super::work::TxnWork;
-use super::{Command, CommandCodec, Condition, Growth, Prepare, Rejection, ReplicatedCommand, Reply, TxnId};
+use super::{Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, TxnId};
 use crate::map::{KeyLocation, TtlMap};
+
+/// The bits of the flags of an encoded [`Txn`].
+const IS_MEASURED: u8 = 1;
+const ALLOWS_OOM: u8 = 2;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
@@ -31,6 +33,9 @@ pub struct Txn {
     /// Whether the commands commit a [dry run](crate::map::DryRun), which has measured their work on the
     /// watched versions and kept it within the budget. The estimate is then not checked.
     pub is_measured: bool,
+    /// Whether leaders may accept the transaction from their reserve if memory is full, as for a script with
+    /// the flag `allow-oom`. It has no effect when the transaction is applied.
+    pub allows_oom: bool,
     /// A prepared transaction without writes, whose lock has kept the fields of hashes from expiring since
     /// they were read. It ends just before this one runs, and the fields that are due expire afterwards.
     pub unlocks: Option<TxnId>,
@@ -39,24 +44,13 @@ pub struct Txn {
 impl Txn {
     /// Creates a transaction whose work has not been measured.
     pub fn new(watched: Vec<(Key, Condition)>, commands: Vec<Command>) -> Self {
-        Self { watched, commands, is_measured: false, unlocks: None }
+        Self { watched, commands, is_measured: false, allows_oom: false, unlocks: None }
     }
 
     /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large
     /// enough.
     pub fn may_be_too_costly(&self) -> bool {
         TxnWork::of(self.commands.iter(), |_| WORK_BYTES_MAX + 1).check().is_err()
-    }
-
-    /// Lets leaders accept the transaction from their reserve if memory is full.
-    ///
-    /// The mark is a watch without a condition on one key of each group in which the transaction stores data.
-    /// It therefore reaches every share of a cross-group transaction, and has no effect when it is applied.
-    pub fn allow_oom<G: Ord>(&mut self, group_of: impl Fn(&Key) -> G) {
-        let growing = self.commands.iter().filter(|command| command.growth() != Growth::None);
-        let keys: BTreeMap<G, &Key> =
-            growing.filter_map(Command::key).map(|key| (group_of(key), key)).collect();
-        self.watched.extend(keys.into_values().map(|key| (key.clone(), Condition::None)));
     }
 
     /// Returns every key, the watched ones first. A key that is named twice appears twice.
@@ -84,10 +78,9 @@ impl Txn {
 }
 
 impl Command {
-    /// Returns whether the command is a transaction, or a share of one, that was marked by
-    /// [`Txn::allow_oom`].
+    /// Returns whether the command is a transaction, or a share of one, with [`Txn::allows_oom`].
     pub fn allows_oom(&self) -> bool {
-        self.txn().is_some_and(|txn| txn.watched.iter().any(|(_, condition)| *condition == Condition::None))
+        self.txn().is_some_and(|txn| txn.allows_oom)
     }
 
     /// Returns the transaction that the command is, or its share of one.
@@ -115,12 +108,45 @@ impl ReplicatedCommand for Txn {
 
 impl CommandCodec for Txn {
     fn put(&self, out: &mut Vec<u8>) {
-        put_value(out, &(&self.watched, self.is_measured, self.unlocks));
+        let mut flags = 0;
+        if self.is_measured {
+            flags |= IS_MEASURED;
+        }
+        if self.allows_oom {
+            flags |= ALLOWS_OOM;
+        }
+        put_value(out, &(&self.watched, flags, self.unlocks));
         Command::put_nested(out, &self.commands);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (watched, is_measured, unlocks) = input.value()?;
-        Ok(Self { watched, commands: Command::read_nested(input)?, is_measured, unlocks })
+        let (watched, flags, unlocks): (_, u8, _) = input.value()?;
+        if flags & !(IS_MEASURED | ALLOWS_OOM) != 0 {
+            return Err(DecodeError::Unknown { what: "transaction flags", value: flags.into() });
+        }
+        Ok(Self {
+            watched,
+            commands: Command::read_nested(input)?,
+            is_measured: flags & IS_MEASURED != 0,
+            allows_oom: flags & ALLOWS_OOM != 0,
+            unlocks,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_survive_encoding() {
+        for is_measured in [false, true] {
+            for allows_oom in [false, true] {
+                let txn = Txn { is_measured, allows_oom, ..Txn::new(Vec::new(), Vec::new()) };
+                let mut bytes = Vec::new();
+                txn.put(&mut bytes);
+                assert_eq!(Txn::read(&mut Decoder::new(bytes.into())).unwrap(), txn);
+            }
+        }
     }
 }

@@ -267,6 +267,7 @@ impl Coordinator {
         }
         for share in shares.values_mut() {
             share.is_measured = txn.is_measured;
+            share.allows_oom = txn.allows_oom;
             share.unlocks = txn.unlocks;
         }
         Ok(shares)

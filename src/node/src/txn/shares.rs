@@ -51,6 +51,8 @@ pub(super) struct GroupShare {
     pub(super) commands: Vec<Command>,
     /// See [`Txn::is_measured`].
     pub(super) is_measured: bool,
+    /// See [`Txn::allows_oom`].
+    pub(super) allows_oom: bool,
     /// See [`Txn::unlocks`].
     pub(super) unlocks: Option<TxnId>,
     /// The index of each command in the full transaction.
@@ -61,8 +63,14 @@ pub(super) struct GroupShare {
 
 impl GroupShare {
     pub(super) fn txn(&self) -> Txn {
-        let Self { is_measured, unlocks, .. } = *self;
-        Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
+        let Self { is_measured, allows_oom, unlocks, .. } = *self;
+        Txn {
+            watched: self.watched.clone(),
+            commands: self.commands.clone(),
+            is_measured,
+            allows_oom,
+            unlocks,
+        }
     }
 
     /// Appends the share of another request. Neither has conditions.

@@ -99,6 +99,8 @@ async fn full_node_runs_the_scripts_that_redis_runs_up_to_a_ceiling() {
         eval(&mut redis, "return redis.call('RPUSH', 'active', redis.call('LPOP', 'jobs'))").await,
         ":1"
     );
+    let cross_group = "#!lua flags=allow-oom\nreturn redis.call('MSET', 'a', 1, 'b', 2, 'c', 3, 'd', 4)";
+    assert_eq!(redis.call_args(&["EVAL", cross_group, "4", "a", "b", "c", "d"]).await, "+OK");
     count = 0;
     while !redis.call_args(&["EVAL", allowed, "1", &format!("{{a}}n{count}")]).await.starts_with("-OOM") {
         count += 1;

@@ -699,11 +699,8 @@ impl Overlay {
             watched.extend(self.read_set.first().map(|(key, _)| (key.clone(), Condition::None)));
         }
         let unlocks = lock.as_ref().map(ExpiryLock::id);
-        let mut txn = Txn { watched, commands, is_measured: true, unlocks };
+        let txn = Txn { watched, commands, is_measured: true, allows_oom: self.memory.allows_oom(), unlocks };
         let has_messages = !self.messages.is_empty();
-        if self.memory.allows_oom() {
-            txn.allow_oom(|key| self.node.group_of(key).ok());
-        }
         let (written, publication) =
             commit_order::write(&self.node, txn, latches, delegation, has_messages, deadline).await?;
         self.publication = publication;
