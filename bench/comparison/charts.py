@@ -1,16 +1,18 @@
 """Draws the README's charts as SVG. A chart has a column for each system and a row of bars for each result."""
 
+from dataclasses import replace
 from html import escape
+from statistics import median
 
 from . import tables
 from .failover import WRITES_PER_SECOND
-from .systems import FSYNC
+from .systems import FSYNC, NO_PERSISTENCE
 from .workloads import CONNECTIONS
 
-# The last workload is the worst for a sharded Quorate.
-CHART_WORKLOADS = ("set", "get", "http", "set-pipeline", "zipf-pipeline")
+# The chart adds the workload that is worst for Quorate.
+CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
 CHART_LATENCIES = ("set_p50_ms", "get_p50_ms")
-WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 960, 16, 235, 24, 14, 58
+WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
 # The chart has its own background, because a page's theme need not match the browser's. The bars' colours are from the
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
@@ -123,13 +125,27 @@ def thousands(value):
     return f"{value / 1000:.{1 if value < 10_000 else 0}f}k"
 
 
+def throughput_rows(record):
+    """Returns the fixed rows, and the one in which a configuration of Quorate is furthest below the ceiling."""
+    measured = tables.RATES.measured_rows(record)
+    shares = {}
+    for row in measured:
+        ceiling = record.values(NO_PERSISTENCE, row)
+        for system in record.systems():
+            if ceiling and system.startswith("Quorate") and (values := record.values(system, row)):
+                shares[row] = min(shares.get(row, float("inf")), median(values) / median(ceiling))
+    worst = min(shares, key=shares.get, default=None)
+    rows = [row for row in measured if row.workload in CHART_WORKLOADS and row != worst]
+    return [*rows, replace(worst, title=f"Worst: {worst.title}")] if worst else rows
+
+
 def performance(record, profile):
     """Returns the chart of throughput and latency in one profile, or None if the record has no throughput."""
     record = record.of_profile(profile)
     # The single Valkey without a disk is the ceiling. The one with a disk is only in the tables.
     if not (systems := [system for system in tables.RATES.systems(record) if system != FSYNC]):
         return None
-    rates = [row for row in tables.RATES.measured_rows(record) if row.workload in CHART_WORKLOADS]
+    rates = throughput_rows(record)
     latencies = [row for row in tables.LATENCIES.measured_rows(record) if row.metric in CHART_LATENCIES]
     chart = Chart(f"Throughput and latency of Quorate, etcd and Valkey, in the {profile} profile", systems)
     heading = f"Requests per second from {CONNECTIONS} connections (higher is better)"

@@ -50,7 +50,7 @@ class Clients:
     def latency(self, system):
         options = ["--no-fill", "--connections", CONNECTIONS, "--rate", self.rate, "--read-ratio", 0.5]
         # The percentiles of the tail need more requests than a throughput does.
-        rows = self.load(system, system.protocol, options, 2 * self.duration_s)
+        rows = self.load(system, system.protocol, options, 4 * self.duration_s)
         if "set" not in rows or "get" not in rows:
             raise Failure("too few requests for a latency; raise --rate or --duration")
         return {f"{kind}_{p}_ms": rows[kind][f"{p}_us"] / 1000 for kind in ("set", "get") for p in ("p50", "p99")}
