@@ -46,6 +46,8 @@ class Agent:
         """Extracts the archive that follows the request."""
         with tarfile.open(fileobj=io.BytesIO(sys.stdin.buffer.read(size))) as tar:
             tar.extractall(self.root)
+        # Otherwise the kernel writes the files back during the first measurements, and stalls the servers' syncs.
+        os.sync()
 
     def run(self, command, timeout_s=15):
         """Runs a command to its end, and returns its output."""
@@ -133,6 +135,8 @@ class Agent:
         for name in list(self.processes):
             self.remove(name)
         self.heal()
+        # A disk can be slow to free space, which must not delay the next system.
+        os.sync()
 
 
 def serve(agent):

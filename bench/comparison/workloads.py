@@ -31,8 +31,10 @@ class Clients:
         command += [f"--endpoint={endpoint}" for endpoint in system.endpoints(protocol)]
         command += ["--waitaof"] if system.waitaof else []
         run = json.loads(self.machine.start("load", *command).finish(duration_s + timeout_s))["runs"][0]
-        if run["errors"] or run["unsent"] or not run["operations"]:
+        if run["errors"] or run["unsent"]:
             raise Failure(f"{run['errors']} requests failed and {run['unsent']} were not sent: {run['error_samples']}")
+        if not run["operations"]:
+            raise Failure(f"no request completed in {duration_s} s")
         return {"all": run["operations"][-1], **{row["operation"]: row for row in run["operations"]}}
 
     def fill(self, system):
