@@ -135,8 +135,8 @@ def throughput_rows(record):
             if ceiling and system.startswith("Quorate") and (values := record.values(system, row)):
                 shares[row] = min(shares.get(row, float("inf")), median(values) / median(ceiling))
     worst = min(shares, key=shares.get, default=None)
-    rows = [row for row in measured if row.workload in CHART_WORKLOADS and row != worst]
-    return [*rows, replace(worst, title=f"Worst: {worst.title}")] if worst else rows
+    rows = [row for row in measured if row.workload in CHART_WORKLOADS or row == worst]
+    return [replace(row, title=f"{row.title} (worst)") if row == worst else row for row in rows]
 
 
 def performance(record, profile):
