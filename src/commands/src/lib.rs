@@ -3,7 +3,7 @@
 //! A server processes a request in these steps:
 //!
 //! ```text
-//! bytes ──parse──▶ arguments ──plan──▶ Plan ──(the caller executes it)──▶ results ──▶ Value ──encode──▶ bytes
+//! bytes ──parse──▶ arguments ──plan──▶ Plan ──(caller executes)──▶ results ──▶ Value ──encode──▶ bytes
 //! ```
 //!
 //! [`protocol::parse`] splits the input into commands. [`commands::find`] looks a command up, and its planner
