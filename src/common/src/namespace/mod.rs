@@ -14,7 +14,6 @@ use quorate_util::redact::has_credentials;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
-use crate::config::ConfigError;
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
 
 /// The eviction policy: which keys are evicted when memory or a quota is exhausted. Redis's names, such as
@@ -277,17 +276,18 @@ impl LoaderSettings {
         self.absent_ttl_ms.unwrap_or(ABSENT_MS_DEFAULT)
     }
 
-    fn check(&self) -> Result<(), ConfigError> {
+    fn check(&self) -> Result<(), InvalidSettings> {
         if has_credentials(&self.url) {
-            return Err(ConfigError::new(
-                "the url of a loader must not contain a user or password: they are not sent to the origin",
+            return Err(InvalidSettings(
+                "the url of a loader must not contain a user or password: they are not sent to the origin"
+                    .into(),
             ));
         }
         let uri: Option<hyper::Uri> = self.url_of("key").parse().ok();
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));
         if !is_address || !self.url.contains(Self::KEY) || self.url.len() > LOADER_URL_BYTES_MAX {
-            return Err(ConfigError::new(format!(
+            return Err(InvalidSettings(format!(
                 "invalid loader url: expected an HTTP or HTTPS URL such as http://origin/{}",
                 Self::KEY
             )));
@@ -296,7 +296,7 @@ impl LoaderSettings {
         let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
         match limits.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
-            Some((_, max)) => Err(ConfigError::new(format!(
+            Some((_, max)) => Err(InvalidSettings(format!(
                 "loader duration out of range (timeout, absent TTL or refresh): expected a value \
                     from 1 to {max} ms"
             ))),
@@ -304,6 +304,11 @@ impl LoaderSettings {
         }
     }
 }
+
+/// Settings of a namespace that cannot be used. The message is written for the user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSettings(String);
 
 /// The smallest memory quota that the CLI and the HTTP API accept. A smaller one is almost certainly a
 /// missing unit, and would evict every key.
@@ -325,16 +330,16 @@ impl NamespaceSettings {
     ///
     /// # Errors
     /// A number is out of range, the default TTL exceeds the maximum TTL, or the loader is invalid.
-    pub fn check(&self) -> Result<(), ConfigError> {
+    pub fn check(&self) -> Result<(), InvalidSettings> {
         for ((name, max), number) in NUMERIC_LIMITS.into_iter().zip(self.numbers()) {
             if number.is_some_and(|number| !(1..=max).contains(&number)) {
-                return Err(ConfigError::new(format!("{name} must be an integer from 1 to {max}")));
+                return Err(InvalidSettings(format!("{name} must be an integer from 1 to {max}")));
             }
         }
         if let Some((default, max)) = self.default_ttl_ms.zip(self.ttl_max_ms)
             && default > max
         {
-            return Err(ConfigError::new(format!(
+            return Err(InvalidSettings(format!(
                 "the default TTL of {default} ms exceeds the maximum TTL of {max} ms; lower the default or \
                  raise the maximum"
             )));

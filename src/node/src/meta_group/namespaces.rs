@@ -98,7 +98,7 @@ impl Namespaces {
         let changed = self.metadata.update(|metadata| {
             let db = resolve(metadata, name, db)?;
             let settings = change(metadata.settings.entry(db).or_default())?;
-            settings.check().map_err(invalid_value)?;
+            settings.check().map_err(|error| invalid_value(error.to_string()))?;
             metadata.settings.insert(db, settings.clone());
             Ok(MetadataChange::Write(NamespaceConfig { name: display_name(metadata, db), db, settings }))
         });
