@@ -155,7 +155,8 @@ pub(crate) struct Session {
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether a write was acknowledged asynchronously since the last `WAIT`.
+    /// Whether a write was acknowledged asynchronously. It stays set until `WAIT` has reported that, and the
+    /// client has written again.
     pub(crate) has_async_write: bool,
     /// Whether the client has used `WAIT`, which disables asynchronous acknowledgement for it.
     pub(crate) uses_wait: bool,

@@ -49,6 +49,9 @@ async fn wait_counts_no_replica_for_an_async_acknowledgement() {
         (write_and_wait(&mut redis).await == ":0").then_some(redis)
     })
     .await;
+    assert_eq!(redis.call("WAIT 1 0").await, ":0", "the write may still have been lost");
+    assert_eq!(redis.call("GET k").await, "\"v\"");
+    assert_eq!(redis.call("WAIT 1 0").await, ":0", "a read does not repeat the write");
     assert!([":1", ":2"].contains(&write_and_wait(&mut redis).await.as_str()));
 }
 

@@ -396,8 +396,8 @@ impl Executor<'_> {
     async fn write(&mut self, run: &mut CommandRun) -> Completed<WriteOk> {
         // An asynchronous acknowledgement carries no version, so it is used only if the replies are just
         // `OK`, and if the client neither tracks keys nor uses `WAIT`.
-        let allows_async_ack =
-            !run.needs_replies && self.session.tracking.is_none() && !self.session.uses_wait;
+        let only_replies_ok = !run.needs_replies;
+        let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
         let is_ordered = self.session.listener_kind == ListenerKind::Standalone
@@ -408,6 +408,10 @@ impl Executor<'_> {
         let written = self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
+            // After `WAIT` has returned 0, the client must repeat its write, and not only the `WAIT`.
+            if self.session.uses_wait && only_replies_ok && !matches!(ok.reply, Reply::Rejected(_)) {
+                self.session.has_async_write = false;
+            }
             self.session.written_groups.insert(ok.group);
         }
         // Writes to several groups may share a transaction, whose results name only one of them. A write that

@@ -59,7 +59,7 @@ async fn count_followers(call: &mut Call<'_>) -> Result<(WaitOptions, FollowerCo
     let options = WaitOptions::parse(call)?;
     call.session.uses_wait = true;
     // An asynchronously acknowledged write may have been lost since, so no replica is known to have it.
-    if std::mem::take(&mut call.session.has_async_write) {
+    if call.session.has_async_write {
         return Err(Value::Int(0));
     }
     let written = call.session.written_groups;
