@@ -109,7 +109,7 @@ class Machines:
         self.distinct = machines if separate else [self.client]
 
     def slow_down_syncs(self):
-        """Delays the syncs of servers, so that they take EMULATED_SYNC_S together with the real disk's time."""
+        """Delays the syncs of servers, so that they take EMULATED_SYNC_S, including the real disk's time."""
         first = self.servers[0]
         first.server_prefix = with_delayed_syncs(1)
         delay_us = max(1, round((EMULATED_SYNC_S - first.sync_seconds()) * 1e6))
