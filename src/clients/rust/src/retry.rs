@@ -3,7 +3,7 @@
 //! The next node is tried only if the request certainly had no effect: the connection failed, the node
 //! responded 503 with `not_applied`, or the request was a read. A write that may have been applied is retried
 //! only if repeating it is safe, for example because it names the version that it replaces. If such a retry
-//! finds that the version has changed, the first attempt may have changed it, so the outcome stays unknown.
+//! fails for any reason, the first attempt may still have been applied, so the outcome stays unknown.
 
 use std::fmt;
 use std::future::ready;
@@ -50,8 +50,15 @@ pub struct ApiRequest {
 impl ApiRequest {
     /// Creates a request without a body. `path` is percent-encoded and begins with `/`.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let (headers, body) = Default::default();
-        Self { method, path: path.into(), headers, body, key: None, idempotent: false, timeout: None }
+        Self {
+            method,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            key: None,
+            idempotent: false,
+            timeout: None,
+        }
     }
 
     /// Creates a request for one key under `/v1/kv`. `query` is empty or begins with `?`.
@@ -222,7 +229,12 @@ impl Client {
                 Err(AttemptError::Final(error)) if error.is_version_mismatch() => {
                     return Err(unknown.unwrap_or(error));
                 }
-                Err(AttemptError::Final(error)) => return Err(error),
+                // The rejection describes only this attempt, and an earlier one may have been applied.
+                Err(AttemptError::Final(ClientError::Rejected(mut problem))) if unknown.is_some() => {
+                    problem.outcome = Some(Outcome::Unknown);
+                    return Err(ClientError::Rejected(problem));
+                }
+                Err(AttemptError::Final(error)) => return Err(unknown.unwrap_or(error)),
                 Err(AttemptError::Retry(error)) => error,
             };
             self.router.failed(endpoint);

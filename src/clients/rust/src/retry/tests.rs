@@ -130,3 +130,22 @@ async fn conditional_write_is_retried_and_mismatch_stays_unknown() {
     let error = client(&[&changed], Duration::from_secs(5)).call(&write).await.unwrap_err();
     assert!(error.is_version_mismatch() && error.outcome() == Outcome::NotApplied, "{error}");
 }
+
+#[tokio::test]
+async fn rejected_retry_does_not_hide_an_unknown_outcome() {
+    const FULL: &str = "HTTP/1.1 507 x\r\nconnection: close\r\n\r\n{\"outcome\":\"not_applied\"}";
+    const THROTTLED: &str = "HTTP/1.1 429 x\r\nconnection: close\r\n\r\n{\"outcome\":\"not_applied\"}";
+    const UNAUTHENTICATED: &str = "HTTP/1.1 401 x\r\nconnection: close\r\n\r\n{}";
+    let write = ApiRequest::new(Method::POST, "/v1/kv/default/k").with_idempotency_key();
+    for (response, outcome) in
+        [("", Outcome::Unknown), (UNKNOWN, Outcome::Unknown), (NOT_APPLIED, Outcome::NotApplied)]
+    {
+        for (rejection, status) in [(FULL, 507), (THROTTLED, 429), (UNAUTHENTICATED, 401)] {
+            let (first, _) = server(response).await;
+            let (second, _) = server(rejection).await;
+            let error = client(&[&first, &second], Duration::from_secs(5)).call(&write).await.unwrap_err();
+            assert_eq!(error.outcome(), outcome, "{error}");
+            assert!(matches!(&error, ClientError::Rejected(problem) if problem.status == status), "{error}");
+        }
+    }
+}
