@@ -44,7 +44,7 @@ impl Requests {
         let mut left = keys;
         let mut counts = ImportCounts::default();
         while !left.is_empty() {
-            let chunks = self.import_chunks(std::mem::take(&mut left))?;
+            let chunks = self.import_chunks(std::mem::take(&mut left)).map_err(partly_applied)?;
             let writes = chunks.into_iter().map(async |(group, keys)| {
                 let import = Command::Import(Import { replaces, keys });
                 let batch = Batch::new(&[&import]);

@@ -29,7 +29,7 @@ use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::errors::invalid_value;
+use crate::errors::{invalid_value, partly_applied};
 use crate::limits::{
     MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
 };
@@ -266,9 +266,22 @@ impl Mirror<'_> {
     ///
     /// # Errors
     /// Those of [`Self::states`] and [`Node::write`]; `invalid-value` if a state is rejected; `timeout` if
-    /// concurrent writes keep changing the keys. Each key is merged separately, so others may have been
-    /// applied, whatever the error's outcome. Merging the same states again is safe.
+    /// concurrent writes keep changing the keys. Each key is merged separately, so the outcome of a failed
+    /// merge of several keys is `unknown`. Merging the same states again is safe.
     pub async fn merge(
+        &self,
+        namespace: &str,
+        from: &Bytes,
+        states: Vec<(Bytes, MirroredState)>,
+        deadline: Instant,
+    ) -> Result<MergeCounts> {
+        let has_several_keys = states.len() > 1;
+        let merged = self.merge_each(namespace, from, states, deadline).await;
+        if has_several_keys { merged.map_err(partly_applied) } else { merged }
+    }
+
+    /// Merges each key in a transaction of its own. An error describes only the first key that failed.
+    async fn merge_each(
         &self,
         namespace: &str,
         from: &Bytes,

@@ -11,7 +11,10 @@ use quorate_client::{
     Client, ClientError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, Put, StateParts,
 };
 use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
+use quorate_state::command::Content;
+use quorate_state::map::Entry;
 use quorate_util::clock;
+use quorate_util::outcome::Outcome;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -203,6 +206,36 @@ async fn rejected_key_is_reported_and_does_not_stop_the_others() {
     from.put("other", "1").await.unwrap();
     pair.agree("other", Some("1")).await;
     assert!(!task.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_merge_does_not_report_not_applied() {
+    let cluster = Cluster::single_with(|config| config.memory_max = 1 << 20).await;
+    cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
+    let rank = StateRank { time_ms: 1, cluster: Bytes::from("other"), version: 1 };
+    let state = |key: &'static str, bytes: usize| {
+        let entry = Entry {
+            value: vec![b'x'; bytes].into(),
+            len: bytes as u64,
+            content: Content::Octets,
+            version: 1,
+            deadline: None,
+            created_ms: 1,
+            modified_ms: 1,
+        };
+        (Bytes::from(key), MirroredState::Entry(rank.clone(), entry, 1))
+    };
+    let mirror = cluster.servers[0].node.mirror();
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    let too_large = state("large", 2 << 20);
+
+    let error = mirror.merge("default", &rank.cluster, vec![too_large.clone()], deadline).await.unwrap_err();
+    assert_eq!(error.outcome, Some(Outcome::NotApplied), "{error}");
+
+    let states = vec![state("small", 1), too_large];
+    let error = mirror.merge("default", &rank.cluster, states, deadline).await.unwrap_err();
+    cluster.client(0).get("/v1/kv/default/small").await.json(200);
+    assert_eq!(error.outcome, Some(Outcome::Unknown), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
