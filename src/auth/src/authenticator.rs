@@ -108,10 +108,16 @@ pub struct Authenticator {
 impl Authenticator {
     /// Creates an authenticator that knows no registry yet.
     pub fn new(options: AuthenticatorOptions) -> Self {
-        let (by_id, ids) = Default::default();
         let default_basis = Basis::Registry;
         let disabled_commands = options.disabled_commands.into();
-        let known = KnownUsers { version: 0, generation: 0, by_id, ids, default_basis, disabled_commands };
+        let known = KnownUsers {
+            version: 0,
+            generation: 0,
+            by_id: BTreeMap::new(),
+            ids: BTreeMap::new(),
+            default_basis,
+            disabled_commands,
+        };
         let authenticator = Self {
             root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
             requires_passwords: options.requires_passwords,

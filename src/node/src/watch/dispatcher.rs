@@ -122,8 +122,14 @@ struct DispatcherState {
 
 impl Default for DispatcherState {
     fn default() -> Self {
-        let (cursor, confirmed, one, prefixes, lengths) = Default::default();
-        Self { cursor, confirmed, one, prefixes, lengths, confirmed_every: WATCH_CONFIRMED_EVERY }
+        Self {
+            cursor: None,
+            confirmed: None,
+            one: BTreeMap::new(),
+            prefixes: BTreeMap::new(),
+            lengths: BTreeSet::new(),
+            confirmed_every: WATCH_CONFIRMED_EVERY,
+        }
     }
 }
 

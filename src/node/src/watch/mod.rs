@@ -192,7 +192,6 @@ impl Watches {
                 )
             }
         };
-        let (waiting, ready) = Default::default();
         let next_progress = Instant::now() + watch.progress_every;
         Watcher {
             requests: self.requests.clone(),
@@ -201,8 +200,8 @@ impl Watches {
             watch,
             cursor,
             phase: WatchPhase::New,
-            waiting,
-            ready,
+            waiting: (VecDeque::new(), 0),
+            ready: VecDeque::new(),
             next_cursor: None,
             next_progress,
             progress: None,

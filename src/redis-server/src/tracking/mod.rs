@@ -139,9 +139,13 @@ impl Tracker {
         let mut confirmed = self.confirmed.subscribe();
         loop {
             if !std::mem::replace(&mut self.state.lock().is_feed_running, true) {
-                let (namespace, prefix, key, values) = Default::default();
-                let watch =
-                    WatchSpec { namespace, prefix, key, values, progress_every: TRACKING_CONFIRMED_EVERY };
+                let watch = WatchSpec {
+                    namespace: None,
+                    prefix: Vec::new(),
+                    key: None,
+                    values: false,
+                    progress_every: TRACKING_CONFIRMED_EVERY,
+                };
                 let follow = self.clone().run_change_feed(node.watches().watch(watch, None));
                 task::spawn(node.task_monitor().essential("client tracking", follow));
             }

@@ -67,18 +67,17 @@ enum WrittenKeys {
 
 impl Tracking {
     pub(crate) fn new(tracker: &Arc<Tracker>, client_id: u64, mode: TrackingMode) -> Self {
-        let (prefixes, prefix_bytes, no_loop, redirect, caching, in_flight, written) = Default::default();
         Self {
             tracker: tracker.clone(),
             client_id,
             mode,
-            prefixes,
-            prefix_bytes,
-            no_loop,
-            redirect,
-            caching,
-            in_flight,
-            written,
+            prefixes: Vec::new(),
+            prefix_bytes: 0,
+            no_loop: false,
+            redirect: None,
+            caching: None,
+            in_flight: BTreeMap::new(),
+            written: WrittenKeys::default(),
         }
     }
 
