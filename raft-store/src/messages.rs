@@ -53,7 +53,7 @@ pub fn vote(input: &mut Decoder) -> MessageResult<Vote> {
 }
 
 /// Appends a membership: its configurations, then every node it names.
-pub fn put_membership(out: &mut Out, membership: &Membership) {
+pub(crate) fn put_membership(out: &mut Out, membership: &Membership) {
     put_varint(out, membership.get_joint_config().len() as u64);
     for config in membership.get_joint_config() {
         put_nodes(out, config.iter().copied());

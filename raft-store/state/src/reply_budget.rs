@@ -57,7 +57,7 @@ impl ReplyBudget {
     }
 
     /// Creates the default budget for a command that runs outside the log, where its work delays no replica.
-    pub fn without_work_limit() -> Self {
+    pub(crate) fn without_work_limit() -> Self {
         Self { limits_work: false, ..Self::default() }
     }
 
@@ -110,7 +110,7 @@ impl ReplyBudget {
     ///
     /// # Errors
     /// If they do not fit. Zero bytes always fit.
-    pub fn charge_growth(&mut self, bytes: usize) -> Result<(), ReplyTooLarge> {
+    pub(crate) fn charge_growth(&mut self, bytes: usize) -> Result<(), ReplyTooLarge> {
         if bytes == 0 { Ok(()) } else { self.charge(bytes) }
     }
 
@@ -119,7 +119,7 @@ impl ReplyBudget {
     ///
     /// # Errors
     /// If they would not fit.
-    pub fn reserve_elements(&mut self, count: usize) -> Result<(), ReplyTooLarge> {
+    pub(crate) fn reserve_elements(&mut self, count: usize) -> Result<(), ReplyTooLarge> {
         if count > (self.limit_bytes - self.used_bytes) / REPLY_ELEMENT_OVERHEAD_BYTES {
             return Err(ReplyTooLarge { limit_bytes: self.limit_bytes });
         }

@@ -87,7 +87,7 @@ impl User {
     }
 
     /// Returns Redis's user `default`: `on nopass ~* &* +@all`.
-    pub fn redis_default() -> Self {
+    pub(crate) fn redis_default() -> Self {
         Self {
             name: DEFAULT_USER.to_owned(),
             id: DEFAULT_ID,

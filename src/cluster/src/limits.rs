@@ -237,7 +237,7 @@ pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
 
 /// Returns the bytes migrated in one step while there are no client writes, for a node with this
 /// `memory-max`. Each step costs about ten sequential entries.
-pub fn migration_idle_step_bytes(memory_max: u64) -> u64 {
+pub(crate) fn migration_idle_step_bytes(memory_max: u64) -> u64 {
     (memory_max / 16)
         .clamp(MIGRATION_STEP_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
 }

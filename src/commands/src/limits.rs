@@ -21,7 +21,7 @@ pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
 pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
 /// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low
 /// value limit does not lower it.
-pub const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
+pub(crate) const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
     let ceiling = quorate_base::limits::VALUE_BYTES_CEILING;
     (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
 }

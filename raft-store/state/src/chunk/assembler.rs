@@ -54,7 +54,7 @@ impl ValueAssembler {
 
     /// Makes an assembler for a whole value drop the items of a collection as soon as it can. It validates
     /// the same, but the value that it returns is useless.
-    pub fn discarding(self) -> Self {
+    pub(crate) fn discarding(self) -> Self {
         Self { discarded: Some(Discarded::default()), ..self }
     }
 

@@ -49,7 +49,7 @@ impl Dict {
     }
 
     /// Returns whether the names are ordered by hash rather than by insertion.
-    pub fn is_hashed(&self) -> bool {
+    pub(crate) fn is_hashed(&self) -> bool {
         self.is_hashed
     }
 
@@ -105,7 +105,7 @@ impl Dict {
     }
 
     /// Inserts the names that are absent, with empty values. Returns their number.
-    pub fn insert_names<T: AsRef<[u8]>>(&mut self, names: &[T]) -> usize {
+    pub(crate) fn insert_names<T: AsRef<[u8]>>(&mut self, names: &[T]) -> usize {
         let before = self.len();
         self.update_all(
             names,

@@ -86,7 +86,7 @@ impl PagedList {
     }
 
     /// Iterates over the items starting at `index`.
-    pub fn iter_from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn iter_from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
         let position =
             if index < self.count { self.position(index) } else { ItemPosition::after(self.runs.len()) };
         let runs = self.runs[position.run..].iter().flat_map(|run| run.pages.iter());

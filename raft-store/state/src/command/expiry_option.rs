@@ -24,7 +24,7 @@ pub enum Expiry {
 
 impl Expiry {
     /// Returns the same expiry without jitter.
-    pub fn without_jitter(self) -> Self {
+    pub(crate) fn without_jitter(self) -> Self {
         if let Self::JitteredMs(ms) = self { Self::AfterMs(ms) } else { self }
     }
 

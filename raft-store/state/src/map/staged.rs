@@ -189,7 +189,7 @@ impl StagedValues {
 
 impl CopiedKey {
     /// Returns the ID of the staged value that the entry names, if any.
-    pub fn staged_id(&self) -> Option<TxnId> {
+    pub(crate) fn staged_id(&self) -> Option<TxnId> {
         self.entry.as_ref()?.content.staged_id()
     }
 }

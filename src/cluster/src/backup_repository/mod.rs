@@ -20,7 +20,8 @@ use quorate_common::namespace::NamespaceSettings;
 use serde::{Deserialize, Serialize};
 
 pub use reader::{BackupKeys, OpenBackup};
-pub use storage::{BackupStorage, DamagedBackup, StoredBackup, check_schedule};
+pub(crate) use storage::check_schedule;
+pub use storage::{BackupStorage, DamagedBackup, StoredBackup};
 pub use writer::{SavedBackup, expired, save, save_observed};
 
 /// Why a backup cannot be written or read.

@@ -264,7 +264,7 @@ impl StorageWriter {
 ///
 /// # Errors
 /// `invalid-value` if an interval is out of range, or the location is invalid or a relative path.
-pub fn check_schedule(schedule: &BackupSchedule) -> Result<(), Error> {
+pub(crate) fn check_schedule(schedule: &BackupSchedule) -> Result<(), Error> {
     schedule.check_times().map_err(|error| invalid_value(error.to_string()))?;
     let storage = BackupStorage::new(&schedule.location).map_err(|error| invalid_value(error.to_string()))?;
     // Any node may take the backup, and each has its own working directory.

@@ -50,7 +50,7 @@ impl Glob {
     ///
     /// # Errors
     /// If the pattern exceeds a limit.
-    pub fn try_new(mut pattern: &[u8]) -> Result<Self, Value> {
+    pub(crate) fn try_new(mut pattern: &[u8]) -> Result<Self, Value> {
         let mut segments = Vec::new();
         let mut segment = GlobSegment::default();
         let mut wildcards = 0;

@@ -308,7 +308,7 @@ impl Reads {
 
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
     /// call.
-    pub fn can_read_by_lease(&self) -> bool {
+    pub(crate) fn can_read_by_lease(&self) -> bool {
         self.leads_by_lease()
             && self.leadership.progress.index() >= Some(self.leader_lease.demand.announced_commit())
     }

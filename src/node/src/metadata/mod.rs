@@ -374,7 +374,7 @@ impl ClusterMetadata {
 
     /// Returns the number of voters below which a group is degraded. A cluster that has only ever had one
     /// node is a single server by intention, whatever its replication factor.
-    pub fn voters_required(&self, group: GroupId) -> usize {
+    pub(crate) fn voters_required(&self, group: GroupId) -> usize {
         match group {
             _ if self.nodes.len() == 1 && self.removed.is_empty() => 1,
             META_GROUP => self.voters_target(group).min(META_VOTERS_MAX),

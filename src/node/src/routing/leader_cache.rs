@@ -57,7 +57,7 @@ impl Router {
 
     /// Returns the probable leader: this node, the cached leader, or the one that the local replica follows.
     /// Unresponsive nodes are skipped, since the group may be about to elect another.
-    pub fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
+    pub(crate) fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
         let own = self.storage.replicas.get(group);
         if own.as_ref().is_some_and(|replica| replica.leads()) {
             return Some(self.id);

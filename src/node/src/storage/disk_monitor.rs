@@ -235,7 +235,7 @@ impl Storage {
     }
 
     /// Checks the disk now, limits the log, and logs when the disk becomes full or stops being full.
-    pub fn poll_disk(&self) {
+    pub(crate) fn poll_disk(&self) {
         let Self { disk, replicas, .. } = self;
         let deps = replicas.deps();
         let mut state = disk.state.lock();

@@ -167,7 +167,7 @@ impl SortedSet {
     }
 
     /// Removes the members in a range of ranks.
-    pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) {
         if let Some(scores) = &mut self.scores {
             if ranks.len() == self.order.len() {
                 scores.items.remove(ranks.clone());
@@ -189,13 +189,13 @@ impl SortedSet {
     }
 
     /// Iterates over the members starting at `rank`.
-    pub fn iter_from(&self, rank: usize) -> impl Iterator<Item = Scored<'_>> {
+    pub(crate) fn iter_from(&self, rank: usize) -> impl Iterator<Item = Scored<'_>> {
         self.order.iter_from(rank).map(decode_item)
     }
 
     /// Returns the number of members that satisfy `is_before`. The set must be partitioned so that they come
     /// first.
-    pub fn count_before(&self, is_before: impl Fn(Scored<'_>) -> bool) -> usize {
+    pub(crate) fn count_before(&self, is_before: impl Fn(Scored<'_>) -> bool) -> usize {
         self.order.partition_point(|item| is_before(decode_item(item)))
     }
 
