@@ -55,6 +55,6 @@ pub use operations::Operations;
 pub use placement::groups_for;
 pub use rebalance::Rebalancer;
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
-pub use settings::{SettingChanges, Settings, TinyMemory};
+pub use settings::{SettingChanges, Settings, TinyMemory, ValidatedChanges};
 pub use shutdown::StopError;
 pub use starting::Starting;

@@ -44,6 +44,9 @@ enum Change {
     Events(Option<KeyspaceEventFlags>),
 }
 
+/// Changes that every running node can honour.
+pub struct ValidatedChanges(Vec<Change>);
+
 /// The settings of the cluster.
 pub struct Settings {
     node: Node,
@@ -131,6 +134,18 @@ impl Settings {
     /// # Errors
     /// Changes nothing if a setting needs a restart, a value is invalid, or a running node cannot honour it.
     pub async fn change(&self, changes: &SettingChanges, tiny_memory: TinyMemory) -> Result<()> {
+        self.commit(self.validate(changes, tiny_memory).await?).await
+    }
+
+    /// Checks changes without making them, for a caller that has other changes to make first.
+    ///
+    /// # Errors
+    /// As for [`Self::change`].
+    pub async fn validate(
+        &self,
+        changes: &SettingChanges,
+        tiny_memory: TinyMemory,
+    ) -> Result<ValidatedChanges> {
         let store = self.node.metadata_store();
         let nodes = store
             .read_for_update()
@@ -143,9 +158,18 @@ impl Settings {
         for (name, text) in changes {
             validated.push(validate(name, text.as_deref(), tiny_memory, &resources)?);
         }
+        Ok(ValidatedChanges(validated))
+    }
+
+    /// Makes validated changes atomically, and returns once they are in effect on this node.
+    ///
+    /// # Errors
+    /// If the meta group cannot record the changes, possibly with an unknown outcome.
+    pub async fn commit(&self, validated: ValidatedChanges) -> Result<()> {
+        let store = self.node.metadata_store();
         let changes_anything = |metadata: &mut ClusterMetadata| {
             let before = metadata.clone();
-            for change in &validated {
+            for change in &validated.0 {
                 change.apply(metadata);
             }
             *metadata != before

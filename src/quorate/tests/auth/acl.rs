@@ -260,3 +260,17 @@ async fn saved_file_with_a_named_namespace_starts_a_node() {
     assert!(sign_in(cluster.servers[0].resp, "app x").await.call("GET a").await.starts_with("-NOPERM "));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_config_set_keeps_the_password() {
+    let cluster = Cluster::single_with(|config| config.host.memory_bytes = Some(5 << 30)).await;
+    let addr = cluster.servers[0].resp;
+    let mut redis = Redis::connect(addr).await;
+    let refusal = redis.call("CONFIG SET requirepass new maxmemory 6gb").await;
+    assert!(refusal.starts_with("-ERR CONFIG SET failed"), "{refusal}");
+    assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");
+
+    assert_eq!(redis.call("CONFIG SET requirepass new maxmemory 100mb").await, "+OK");
+    assert!(Redis::connect(addr).await.call("PING").await.starts_with("-NOAUTH"));
+    assert_eq!(cluster.servers[0].node.config().memory_max, 100 << 20);
+}

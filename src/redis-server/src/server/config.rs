@@ -15,9 +15,10 @@ use quorate_commands::commands::args::{is_keyword, syntax_error};
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_common::config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENTS, MEMORY_MAX};
-use quorate_common::error::ErrorKind;
+use quorate_common::error::{Error, ErrorKind};
 use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_node::errors::partly_applied;
 
 use super::{Call, help, number, subcommand_error};
 use crate::limits::TRACKED_KEYS_CEILING;
@@ -164,24 +165,7 @@ enum SettingChange {
 /// Applies all changes, or none if one is invalid.
 async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
     let changes = parse_changes(&table(call), pairs)?;
-    let mut cluster_wide = SettingChanges::new();
-    for change in &changes {
-        if let SettingChange::Password(password) = change {
-            super::acl::set_default_password(call, password).await?;
-        }
-        if let SettingChange::Cluster(name, value) = change {
-            cluster_wide.insert((*name).to_owned(), value.clone());
-        }
-    }
-    if !cluster_wide.is_empty() {
-        let changed = call.node.settings().change(&cluster_wide, TinyMemory::Accepted).await;
-        changed.map_err(|error| match error.kind {
-            ErrorKind::InvalidValue | ErrorKind::Conflict => {
-                Value::err(format_args!("CONFIG SET failed - {}", error.detail))
-            }
-            _ => error.into(),
-        })?;
-    }
+    set_replicated(call, &changes).await?;
     let slow = call.node.slow_log();
     for change in changes {
         match change {
@@ -195,6 +179,44 @@ async fn set(call: &mut Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
         }
     }
     Ok(())
+}
+
+/// Changes the password and the settings of the cluster. They are committed separately, so the settings are
+/// validated before the password changes.
+async fn set_replicated(call: &mut Call<'_>, changes: &[SettingChange]) -> Result<(), Value> {
+    let mut password = None;
+    let mut settings = SettingChanges::new();
+    for change in changes {
+        if let SettingChange::Password(new) = change {
+            password = Some(new);
+        }
+        if let SettingChange::Cluster(name, value) = change {
+            settings.insert((*name).to_owned(), value.clone());
+        }
+    }
+    let mut validated = None;
+    if !settings.is_empty() {
+        validated =
+            Some(call.node.settings().validate(&settings, TinyMemory::Accepted).await.map_err(refusal)?);
+    }
+    if let Some(password) = password {
+        super::acl::set_default_password(call, password).await?;
+    }
+    let Some(validated) = validated else { return Ok(()) };
+    match call.node.settings().commit(validated).await {
+        Ok(()) => Ok(()),
+        Err(error) if password.is_some() => Err(partly_applied(error).into()),
+        Err(error) => Err(refusal(error)),
+    }
+}
+
+fn refusal(error: Error) -> Value {
+    match error.kind {
+        ErrorKind::InvalidValue | ErrorKind::Conflict => {
+            Value::err(format_args!("CONFIG SET failed - {}", error.detail))
+        }
+        _ => error.into(),
+    }
 }
 
 /// Parses the name-value pairs of `CONFIG SET`. Setting an immutable option to its current value is accepted.
