@@ -10,6 +10,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_cluster::ClusterNode;
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::errors::partly_applied;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -73,10 +74,16 @@ impl AdminRequest {
     }
 }
 
-/// Without a recorded error the outcome is unknown: the operation may have partly completed.
+/// Prepares an operation for a response. The recorded error describes only the step that failed. The earlier
+/// steps are not undone, so the outcome of the whole operation is unknown.
+fn reported(operation: Operation) -> Operation {
+    Operation { error: operation.error.map(partly_applied), ..operation }
+}
+
+/// Returns the error of a failed operation. As in [`reported`], its outcome is unknown.
 fn failed(operation: &Operation) -> Error {
     if let Some(error) = &operation.error {
-        return error.clone();
+        return partly_applied(error.clone());
     }
     let detail = format!("admin operation {} failed: {}", operation.id, operation.detail);
     let mut error = Error::unknown(ErrorKind::Conflict, detail);
@@ -110,13 +117,14 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
-    json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })
+    let operations = admin.with_deadline(app.node.operations().list()).await?;
+    json(&Operations { operations: operations.into_iter().map(reported).collect() })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
-    json(&admin.with_deadline(app.node.operations().get(&id)).await?)
+    json(&reported(admin.with_deadline(app.node.operations().get(&id)).await?))
 }
 
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -179,5 +187,11 @@ mod tests {
         let error = failed(&operation);
         assert_eq!((error.kind, error.group), (ErrorKind::Conflict, Some(5)));
         assert!(error.detail.contains("node 4 is unreachable"));
+
+        let last_step = Error::not_applied(ErrorKind::Conflict, "cancelled; 100 slots moved");
+        let overall = Error::unknown(last_step.kind, &last_step.detail);
+        let operation = Operation { error: Some(last_step), ..operation };
+        assert_eq!(failed(&operation), overall);
+        assert_eq!(reported(operation).error, Some(overall));
     }
 }
