@@ -193,6 +193,16 @@ def test_only_imported_libraries_are_replaced_and_deleted(pair):
     assert results() == {"own": 2}
 
 
+def test_failure_after_a_library_was_loaded_has_an_unknown_outcome(pair):
+    old, new = pair.raw_clients()
+    for name in ("loaded", "refused"):
+        old.execute_command("FUNCTION", "LOAD", dataset.library(name, 1))
+    new.execute_command("FUNCTION", "LOAD", "#!lua name=own\nredis.register_function('refused', function() end)")
+    printed = pair.run(status=6)
+    assert new.execute_command("FCALL", "loaded", 0) == 1
+    assert "outcome: unknown" in printed, printed
+
+
 def test_unknown_commands_get_their_keys_from_the_source(pair):
     pair.source().set("b", "old")
     with pair.following():

@@ -112,7 +112,7 @@ pub(crate) struct KeySender {
     /// Each request returns its result, and whether one of its attempts had an unknown outcome.
     in_flight: JoinSet<(Result<SentCounts, ClientError>, bool)>,
     counts: SentCounts,
-    /// Whether keys may have been written that `counts` does not include.
+    /// Whether the command may have made changes that `counts` does not include.
     is_uncertain: bool,
     format: Format,
     /// The keys that the cluster has acknowledged in the current phase.
@@ -192,6 +192,12 @@ impl KeySender {
         self.counts.written += more.written;
         self.counts.existing += more.existing;
         self.counts.expired += more.expired;
+    }
+
+    /// Records that the command has changed a function library or a namespace, so that a later failure is not
+    /// reported as not applied.
+    pub(crate) fn record_other_change(&mut self) {
+        self.is_uncertain = true;
     }
 
     /// Finishes sending. A failure reports the entire command's outcome, not the last request's.

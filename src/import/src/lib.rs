@@ -192,8 +192,8 @@ impl Importer<'_> {
         if args.dry_run {
             return Ok(());
         }
-        backup::create_namespaces(session, &saved.head, args.ns.as_deref()).await?;
-        backup::restore_libraries(session, &saved.head, &names, args.replace).await?;
+        backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
+        backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
         let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
         if args.hot_first {
             self.write(&source(Some(true))).await?;

@@ -66,6 +66,7 @@ impl Importer<'_> {
         for name in existing.keys().filter(|name| owned.contains(*name)) {
             let arguments = [b"DELETE".as_slice(), name.as_bytes()];
             function_command(&self.target.client, namespace, &arguments).await.map_err(write_failed)?;
+            self.sender.record_other_change();
         }
         imported.owned.extend(self.load_libraries(namespace, to_load).await?);
         Ok(imported)
@@ -86,7 +87,10 @@ impl Importer<'_> {
                 let arguments = [b"LOAD".as_slice(), b"REPLACE".as_slice(), &code[..]];
                 let result = function_command(&self.target.client, namespace, &arguments).await;
                 match result {
-                    Ok(()) => loaded.push(name),
+                    Ok(()) => {
+                        self.sender.record_other_change();
+                        loaded.push(name);
+                    }
                     Err(ClientError::Rejected(problem)) if problem.kind() == "invalid-value" => {
                         problems.push(format!("library \"{name}\": {}", problem.detail));
                         to_load.push((name, code));

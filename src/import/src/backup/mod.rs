@@ -409,16 +409,16 @@ async fn restore(
     if prompts {
         confirm(&describe(&name, &comparison.plan().await?))?;
     }
-    create_namespaces(&session, &head, only).await?;
     let replaces = options.replace || options.exact;
     let mut sender = KeySender::new(&session, replaces, options.rate);
     let result = async {
+        create_namespaces(&session, &mut sender, &head, only).await?;
         // Deleting first frees the memory that the restored keys may need.
         if options.exact {
             comparison.delete_extra(&mut sender).await?;
         }
         let deletes = sender.flush().await?;
-        restore_libraries(&session, &head, &names, replaces).await?;
+        restore_libraries(&session, &mut sender, &head, &names, replaces).await?;
         let _progress = sender.start_progress("writing").with_total(total);
         write_keys(&mut sender, storage, &name, &head, &names, options).await?;
         Ok::<_, Failure>(deletes)
@@ -471,6 +471,7 @@ fn library_code(library: &SavedLibrary) -> Result<Vec<u8>, Failure> {
 /// Loads the function libraries that these namespaces own.
 pub(crate) async fn restore_libraries(
     session: &ApiSession,
+    sender: &mut KeySender,
     head: &BackupHead,
     names: &BTreeMap<NamespaceId, String>,
     replaces: bool,
@@ -480,6 +481,7 @@ pub(crate) async fn restore_libraries(
         let Some(namespace) = names.get(&library.namespace) else { continue };
         let code = library_code(library)?;
         load_library(&client, namespace, &code, replaces).await?;
+        sender.record_other_change();
     }
     Ok(())
 }
@@ -542,6 +544,7 @@ pub(crate) fn namespace_names(
 /// already in use are left unchanged.
 pub(crate) async fn create_namespaces(
     session: &ApiSession,
+    sender: &mut KeySender,
     head: &BackupHead,
     only: Option<&str>,
 ) -> Result<(), Failure> {
@@ -562,6 +565,7 @@ pub(crate) async fn create_namespaces(
         if let Some(known) = known {
             if is_untouched(known) && known.settings != saved.settings {
                 client.call(&put(&settings)).await.map_err(write_failed)?;
+                sender.record_other_change();
             }
             continue;
         }
@@ -570,12 +574,16 @@ pub(crate) async fn create_namespaces(
             let mut numbered = settings.clone();
             numbered["db"] = db.into();
             match client.call(&put(&numbered)).await {
-                Ok(_) => continue,
+                Ok(_) => {
+                    sender.record_other_change();
+                    continue;
+                }
                 Err(ClientError::Rejected(problem)) if problem.kind() == "conflict" => {}
                 Err(error) => return Err(write_failed(error)),
             }
         }
         client.call(&put(&settings)).await.map_err(write_failed)?;
+        sender.record_other_change();
         warn(&format!(
             "database {db} is not available, so the namespace {} has a new number; see `quorate namespace list`",
             saved.name
