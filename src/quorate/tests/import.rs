@@ -105,3 +105,21 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     let (code, message) = failure(&target, &["backup", "restore", location, "--replace"], b"");
     assert!(code == 6 && message.contains("outcome: partial (at least 100 keys written"), "{message}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exact_restore_deletes_nothing_if_a_value_is_too_large() {
+    let source = Cluster::single().await;
+    Redis::connect(source.servers[0].resp).await.call(&format!("SETRANGE large {VALUE_BYTES_MAX} x")).await;
+    let directory = quorate_test_dir::tempdir().unwrap();
+    let location = directory.path().to_str().unwrap();
+    text(&source, &["backup", "create", location], b"");
+
+    let (target, mut redis) = cluster_with_small_values().await;
+    let library = "#!lua name=own\nredis.register_function('own', function() return 1 end)";
+    redis.call_args(&["FUNCTION", "LOAD", library]).await;
+    redis.call("SET extra 1").await;
+    let (_, message) = failure(&target, &["backup", "restore", location, "--exact", "--yes"], b"");
+    assert_eq!(redis.call("EXISTS extra").await, ":1");
+    assert_eq!(redis.call("FCALL own 0").await, ":1");
+    assert!(message.contains("65537 bytes") && message.contains("--value-max"), "{message}");
+}

@@ -10,6 +10,7 @@ use quorate_cli_base::text_format::format_bytes;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::api_types::{ClusterView, GroupSummary, NamespaceView};
 use quorate_node::memory_shares::keys_bytes_max;
+use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 
 use super::is_untouched;
@@ -29,11 +30,12 @@ pub(super) struct Demand {
     /// Keys with an earlier deadline are not restored.
     expired_ms: u64,
     slots: BTreeMap<NamespaceId, BTreeMap<Slot, Amount>>,
+    largest_string_bytes: usize,
 }
 
 impl Demand {
     pub(super) fn new(expired_ms: u64) -> Self {
-        Self { expired_ms, slots: BTreeMap::new() }
+        Self { expired_ms, slots: BTreeMap::new(), largest_string_bytes: 0 }
     }
 
     pub(super) fn add(&mut self, CopiedKey { key, entry, .. }: &CopiedKey) {
@@ -45,10 +47,13 @@ impl Demand {
         let amount = self.slots.entry(key.namespace()).or_default().entry(key.slot()).or_default();
         amount.keys += 1;
         amount.bytes += entry.memory_bytes(key);
+        if !matches!(entry.content, Content::Collection(_)) {
+            self.largest_string_bytes = self.largest_string_bytes.max(entry.uncompressed_bytes());
+        }
     }
 
-    /// Checks the quota of each namespace in `names`, and the memory of the nodes. `existing` has the
-    /// cluster's namespaces.
+    /// Checks the size of the values, the quota of each namespace in `names`, and the memory of the nodes.
+    /// `existing` has the cluster's namespaces.
     ///
     /// # Errors
     /// A message that names the need, the limit and the remedy.
@@ -58,7 +63,14 @@ impl Demand {
         names: &BTreeMap<NamespaceId, String>,
         existing: &BTreeMap<String, NamespaceView>,
         cluster: &ClusterView,
+        value_bytes_max: usize,
     ) -> anyhow::Result<()> {
+        if self.largest_string_bytes > value_bytes_max {
+            bail!(
+                "a value has {} bytes, and the limit is {value_bytes_max}; raise --value-max on the nodes",
+                self.largest_string_bytes
+            );
+        }
         let groups = || cluster.groups.iter().filter(|group| group.id != 0 && group.slots > 0);
         let mut kept: BTreeMap<NamespaceId, u64> =
             existing.values().map(|view| (view.db, view.bytes)).collect();

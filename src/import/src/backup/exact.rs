@@ -133,6 +133,7 @@ impl ExactRestore<'_> {
                 let dump = dump_libraries(libraries.iter().map(Vec::as_slice));
                 let arguments = [b"RESTORE".as_slice(), dump.as_slice(), b"FLUSH".as_slice()];
                 function_command(&self.target.client, &view.name, &arguments).await.map_err(write_failed)?;
+                sender.record_other_change();
             }
         }
         Ok(())

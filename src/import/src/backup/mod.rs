@@ -16,7 +16,7 @@ use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_cli_base::api_client::{CliRequest, read_failed, write_failed};
 use quorate_cli_base::command_context::ApiSession;
-use quorate_cli_base::error::{Exit, Failure, Subject};
+use quorate_cli_base::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
 use quorate_cli_base::output::{Format, confirm, needs_confirmation, warn};
 use quorate_cli_base::progress::{Counter, Progress, Unit};
 use quorate_cli_base::text_format::{Table, format_bytes, plural};
@@ -389,7 +389,8 @@ async fn restore(
     let target = ImportTarget { client: session.client.inner() };
     if options.exact {
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
-        let fits = demand.check(&head, &names, &target.namespaces().await?, &cluster);
+        let value_bytes_max = target.value_bytes_max(only.unwrap_or(NAMESPACE_DEFAULT)).await?;
+        let fits = demand.check(&head, &names, &target.namespaces().await?, &cluster, value_bytes_max);
         fits.map_err(|error| {
             Failure::new(
                 Exit::Conflict,
