@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use super::harness::*;
 use super::helpers::*;
 use crate::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
+use crate::propose::ProposeResult;
 use crate::{Batch, Group, ProposeError};
 
 /// A leader whose in-flight entries are stalled, so that all other proposals queue up.
@@ -20,7 +21,7 @@ struct Busy {
     rig: TestGroup,
     leader: Arc<Group>,
     paused: Paused,
-    in_flight: Vec<JoinHandle<bool>>,
+    in_flight: Vec<JoinHandle<ProposeResult>>,
 }
 
 impl Busy {
@@ -36,7 +37,7 @@ impl Busy {
             let group = leader.clone();
             let before = leader.status().metrics().last_log_index.unwrap();
             let name = format!("in-flight-{number}");
-            in_flight.push(tokio::spawn(async move { propose(&group, set(&name, 1)).await.is_ok() }));
+            in_flight.push(tokio::spawn(async move { propose(&group, set(&name, 1)).await }));
             until("it is in the log", || leader.status().metrics().last_log_index > Some(before)).await;
         }
         Self { rig, leader, paused, in_flight }
@@ -49,7 +50,7 @@ impl Busy {
     async fn resume(self) -> (TestGroup, Arc<Group>) {
         drop(self.paused);
         for proposal in self.in_flight {
-            assert!(soon(proposal).await.unwrap());
+            soon(proposal).await.unwrap().unwrap();
         }
         (self.rig, self.leader)
     }
@@ -95,7 +96,7 @@ async fn proposal_rejected_by_a_full_queue_is_never_applied() {
         .map(|_| {
             let group = busy.leader.clone();
             let batch = Batch::new(&vec![append("full", "x"); BATCH_COMMANDS_MAX]);
-            tokio::spawn(async move { group.propose(batch).await.is_ok() })
+            tokio::spawn(async move { group.propose(batch).await })
         })
         .collect();
     until("the queue is full", || busy.leader.proposals_queued() == PROPOSALS_QUEUED_MAX).await;
@@ -104,7 +105,7 @@ async fn proposal_rejected_by_a_full_queue_is_never_applied() {
     assert_eq!(busy.leader.proposals_queued(), PROPOSALS_QUEUED_MAX);
     let (rig, leader) = busy.resume().await;
     for batch in full {
-        assert!(soon(batch).await.unwrap());
+        soon(batch).await.unwrap().unwrap();
     }
     assert_eq!(leader.proposals_queued(), 0);
     rig.write(&VOTERS, set("one-more", 1)).await;

@@ -289,14 +289,11 @@ impl TestGroup {
 impl Replica {
     async fn start(node: NodeId, dir: PathBuf, raft: Arc<openraft::Config>) -> Self {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let transport = Transport::bind(TransportConfig {
-            node,
-            listen,
-            net: Net::Tcp,
-            heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
-        })
-        .await
-        .unwrap();
+        // There is no liveness thread, because it would relay around the cut links. So a slow entry looks
+        // like a failure, and a long lease keeps the leader only if the failure detector waits longer too.
+        let heartbeat = quorate_net::limits::peer_heartbeat_interval(raft.election_timeout_max / 8);
+        let config = TransportConfig { node, listen, net: Net::Tcp, heartbeat };
+        let transport = Transport::bind(config).await.unwrap();
         let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();
         let log = reopened(dir.join("log")).await;
         let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));
