@@ -135,15 +135,19 @@ async fn malformed_batch_does_not_affect_others() {
 
 #[tokio::test]
 async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry() {
-    let rig = TestGroup::three().await;
+    // The leader must outlast the large entry.
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
     rig.write(&VOTERS, set("large", "x".repeat(ENTRY_BUDGET_BYTES))).await;
     let asynchronous = |command| Batch::new(&[command]).with_replication(ReplicationMode::Async);
     // A write is acknowledged early only if another one was applied a moment before, which depends on the
-    // scheduler.
+    // scheduler. That one is `semi-sync`, so that it does not depend on the disk too.
     let acknowledged = soon(async {
         for attempt in 0.. {
-            rig.write(&VOTERS, set("recent", attempt)).await;
+            // The followers share this thread, and may still have to apply the last large entry.
+            rig.converged(&VOTERS).await;
             let leader = rig.at(rig.leader().await);
+            let recent = Batch::new(&[set("recent", attempt)]).with_replication(ReplicationMode::SemiSync);
+            leader.propose(recent).await.unwrap();
             let large_reply = leader.propose(asynchronous(Command::Get(Get::full(key("large")))));
             let (_, written) =
                 tokio::join!(biased; large_reply, leader.propose(asynchronous(set("k", attempt))));

@@ -166,7 +166,8 @@ async fn a_leader_change_expires_no_key_early() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn idle_group_removes_all_expired_keys() {
     const KEYS: usize = 20 * EXPIRED_REMOVED_PER_ENTRY;
-    let rig = TestGroup::three().await;
+    // The leader must outlast the large entry.
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
     let leader = rig.at(rig.leader().await);
     let written = (0..KEYS).map(|n| set_for(&format!("key-{n}"), 1, Expiry::AfterMs(300)));
     let proposed = leader.propose(Batch::new(&written.collect::<Vec<_>>())).await.unwrap();

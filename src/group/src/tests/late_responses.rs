@@ -31,10 +31,12 @@ struct Deposed {
 impl Deposed {
     async fn leader() -> Self {
         let rig = TestGroup::three().await;
-        let old = rig.leader().await;
-        let others = rig.others(&[old]);
         rig.write(&VOTERS, set("key", "old")).await;
         rig.converged(&VOTERS).await;
+        let old = rig.leader().await;
+        let others = rig.others(&[old]);
+        // Delayed responses hold up the heartbeats, so a follower may request its vote at any time from here.
+        rig.filter(old).drop_if(|_| true);
         for &other in others.iter() {
             rig.filter(other).delay_responses(Some(old));
         }
@@ -42,7 +44,6 @@ impl Deposed {
         tokio::spawn(async move { propose(&leader, set("last", "stored")).await });
         until("the followers have the entry", || rig.nodes_with_key("last").len() == VOTERS.len()).await;
         let last = rig.at(old).status().metrics().last_log_index.unwrap();
-        rig.filter(old).drop_if(|_| true);
         for &other in others.iter() {
             rig.filter(other).drop_if(move |seen| seen.from == old);
         }

@@ -85,22 +85,22 @@ async fn a_page_waits_until_its_index_is_applied() {
 /// As with single-key reads, a page contains a key if and only if the page's time is before its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn page_is_consistent_with_its_time() {
-    let rig = TestGroup::three().await;
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
+    // A short TTL may end before the first page, so a long one shows that pages contain such keys at all.
+    rig.write(&VOTERS, set_for("key", "v", Expiry::AfterMs(3_600_000))).await;
+    assert_eq!(values(&seek(&rig.at(rig.leader().await), &page(), false).await.unwrap()), ["v"]);
     let replies = rig.write(&VOTERS, set_for("key", "v", Expiry::AfterMs(200))).await;
     let [Reply::Written(Written { deadline: Some(deadline), .. })] = &replies.replies[..] else {
         panic!("a key was to be written, and this came: {replies:?}")
     };
     let ends = Instant::now() + LONG;
-    let mut alive = 0;
     let mut expired = 0;
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
         let shown = values(&result).len();
         assert_eq!(shown == 1, result.time_ms < *deadline, "deadline {deadline}: {result:?}");
-        alive += shown;
         expired = expired + 1 - shown;
         assert!(expired == 0 || shown == 0, "it came back");
     }
-    assert!(alive > 0, "it was never seen");
 }
