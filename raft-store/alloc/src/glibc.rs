@@ -19,6 +19,7 @@ mod ffi {
     use std::ffi::c_int;
 
     unsafe extern "C" {
+        pub(super) safe fn getpagesize() -> c_int;
         pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         pub(super) safe fn malloc_trim(pad: usize) -> c_int;
         pub(super) safe fn malloc(bytes: usize) -> *mut u8;
@@ -90,6 +91,10 @@ pub(crate) unsafe fn free(block: *mut u8) {
 
 pub(crate) fn set(parameter: c_int, value: usize) {
     ffi::mallopt(parameter, c_int::try_from(value).unwrap_or(c_int::MAX));
+}
+
+pub(crate) fn page_bytes() -> usize {
+    ffi::getpagesize() as usize
 }
 
 pub(crate) fn trim() {

@@ -17,6 +17,8 @@
 mod glibc;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod resident_limit;
 mod search_path;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod thread_cache;
@@ -48,12 +50,14 @@ const HEAP_STEP_BYTES: usize = 1 << 20;
 /// The pool of large blocks and the end of each heap retain at most `cache_bytes` of freed memory.
 /// `heaps_max` limits the number of glibc's arenas. Memory that is freed in one arena is useless to the
 /// threads of the others, so a map that loader threads have built would take up to twice its size while
-/// requests replace its entries.
+/// requests replace its entries. Above `resident_bytes_max` of anonymous memory, allocations first return
+/// the free pages to the operating system. They never fail because of that limit.
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), expect(unused_variables))]
-pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>) {
+pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>, resident_bytes_max: usize) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         pool::limit(cache_bytes);
+        resident_limit::set(resident_bytes_max);
         glibc::set(glibc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES);
         glibc::set(glibc::M_TRIM_THRESHOLD, cache_bytes.clamp(2 * HEAP_STEP_BYTES, HEAP_END_BYTES_MAX));
         glibc::set(glibc::M_TOP_PAD, HEAP_STEP_BYTES);

@@ -10,7 +10,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::{LARGE_BLOCK_BYTES, glibc, thread_cache};
+use crate::{LARGE_BLOCK_BYTES, glibc, resident_limit, thread_cache};
 
 /// The maximum number of pooled blocks, and their maximum total size.
 const BLOCKS_MAX: usize = 32;
@@ -165,6 +165,7 @@ unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
         return unsafe { System.alloc(layout) };
     }
     let bytes = thread_cache::rounded(layout.size());
+    resident_limit::record_request(bytes);
     is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
 }
 
@@ -199,6 +200,7 @@ unsafe impl GlobalAlloc for Allocator {
             return unsafe { System.alloc_zeroed(layout) };
         }
         let bytes = layout.size();
+        resident_limit::record_request(bytes);
         let Some(start) = is_reused(bytes).then(|| reuse(bytes)).flatten() else {
             return glibc::calloc(thread_cache::rounded(bytes));
         };
@@ -224,6 +226,7 @@ unsafe impl GlobalAlloc for Allocator {
             if is_reused(bytes) && fits(glibc::usable_bytes(start), bytes) {
                 return start;
             }
+            resident_limit::record_request(bytes);
             // Copying is cheaper than mapping new pages or taking glibc's lock.
             let larger = match bytes {
                 _ if bytes <= thread_cache::rounded(layout.size()) => None,

@@ -64,7 +64,8 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
 pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
     // With ample memory, it is better that the threads which load the snapshots do not share a heap.
     let heaps_max = cgroup::memory_limit().map(|_| worker_threads(threads));
-    quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max);
+    let resident_bytes_max = usize::try_from(plan.resident_bytes_max).unwrap_or(usize::MAX);
+    quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max, resident_bytes_max);
     quorate_commands::lua::set_memory_limit(plan.script_bytes);
 }
 

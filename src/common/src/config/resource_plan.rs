@@ -89,6 +89,8 @@ pub struct MemoryPlan {
     /// The allocated memory above which writes wait for a snapshot to release the pages that they have
     /// copied.
     pub heap_bytes_max: u64,
+    /// The allocated memory and the gaps in it, above which the allocator releases the pages of the gaps.
+    pub resident_bytes_max: u64,
     /// The replaced data that a backup or a large read may retain.
     pub retained_bytes: u64,
 }
@@ -131,6 +133,7 @@ impl MemoryPlan {
             loading_threads: (buffers / (32 * MIB)).clamp(1, 16) as usize,
             recovery_batch_bytes: (share / loading_groups).min(REPLAY_BATCH_BYTES),
             heap_bytes_max,
+            resident_bytes_max: heap_bytes_max + data_bytes_max / FRAGMENTATION_DIVISOR,
             retained_bytes: memory_max.min((heap_bytes_max - memory_max) / 2),
         }
     }

@@ -21,7 +21,7 @@ proptest! {
             data_bytes_max, client_bytes_max, client_bytes, value_bytes_max, proposal_bytes, round_bytes, script_bytes,
             allocator_bytes, log_cache_bytes, log_queue_bytes, append_bytes, change_bytes, backlog_bytes,
             script_cache_bytes, snapshot_write_bytes, snapshot_read_bytes, loading_groups, loading_threads,
-            recovery_batch_bytes, heap_bytes_max, retained_bytes,
+            recovery_batch_bytes, heap_bytes_max, resident_bytes_max, retained_bytes,
         } = MemoryPlan::new(Some(limit), wanted);
         let data = wanted.min(data_bytes_max);
         let fixed = PROCESS_BYTES + data + data / FRAGMENTATION_DIVISOR + allocator_bytes;
@@ -33,7 +33,8 @@ proptest! {
         // Four batches exist at once, and take up to four times their size when decoded.
         let for_each_group = (16 * recovery_batch_bytes).max(loading_threads as u64 * 2 * MIB);
         prop_assert!(fixed + snapshot_read_bytes + loading_groups as u64 * for_each_group <= limit);
-        prop_assert!(PROCESS_BYTES + heap_bytes_max + data / FRAGMENTATION_DIVISOR <= limit);
+        prop_assert!(heap_bytes_max + data / FRAGMENTATION_DIVISOR <= resident_bytes_max);
+        prop_assert!(PROCESS_BYTES + resident_bytes_max <= limit);
         prop_assert!(data + retained_bytes < heap_bytes_max && log_cache_bytes < data);
         prop_assert!(client_bytes <= client_bytes_max && value_bytes_max < client_bytes);
     }

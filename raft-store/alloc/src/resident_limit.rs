@@ -1,0 +1,79 @@
+//! Returns free pages to the operating system before they take the process over its memory limit.
+//!
+//! When large values replace smaller ones, they cannot use the gaps that those leave in the heap. The
+//! resident size then grows as fast as the values arrive, although the allocated bytes do not. A timer would
+//! be too late for that, so the allocations themselves trigger the check.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::glibc;
+
+/// Smaller blocks are not counted, because they fit into every gap that contains a whole page.
+const COUNTED_BYTES_MIN: usize = 4 << 10;
+/// The resident size is checked whenever the limit divided by this number has been requested.
+const STEP_DIVISOR: usize = 64;
+
+struct ResidentLimit {
+    /// It stays open, so that a check needs neither memory nor a free descriptor.
+    statm: File,
+    bytes_max: usize,
+    unchecked_bytes: AtomicUsize,
+    /// The lowest resident size since the last trim.
+    lowest_bytes: AtomicUsize,
+}
+
+static LIMIT: OnceLock<ResidentLimit> = OnceLock::new();
+
+/// Sets the limit, once. It has no effect without `/proc`.
+pub(crate) fn set(bytes_max: usize) {
+    if let Ok(statm) = File::open("/proc/self/statm") {
+        LIMIT.get_or_init(|| ResidentLimit {
+            statm,
+            bytes_max,
+            unchecked_bytes: AtomicUsize::new(0),
+            lowest_bytes: AtomicUsize::new(0),
+        });
+    }
+}
+
+/// Records that the allocator is about to request a block of this size. It may trim the heap first.
+#[inline]
+pub(crate) fn record_request(bytes: usize) {
+    if bytes >= COUNTED_BYTES_MIN
+        && let Some(limit) = LIMIT.get()
+    {
+        limit.record_request(bytes);
+    }
+}
+
+impl ResidentLimit {
+    #[cold]
+    fn record_request(&self, bytes: usize) {
+        let step = self.bytes_max / STEP_DIVISOR;
+        if self.unchecked_bytes.fetch_add(bytes, Relaxed).saturating_add(bytes) < step {
+            return;
+        }
+        self.unchecked_bytes.store(0, Relaxed);
+        let Some(resident) = self.anonymous_bytes() else { return };
+        let lowest = self.lowest_bytes.fetch_min(resident, Relaxed);
+        // A trim visits every free block, so one that did not help is repeated only after further growth.
+        if resident.saturating_add(bytes) > self.bytes_max.max(lowest + step) {
+            glibc::trim();
+            self.lowest_bytes.store(self.anonymous_bytes().unwrap_or(resident), Relaxed);
+        }
+    }
+
+    /// Returns the resident size without the pages of files, which the kernel can evict.
+    fn anonymous_bytes(&self) -> Option<usize> {
+        let mut text = [0; 128];
+        let len = self.statm.read_at(&mut text, 0).ok()?;
+        let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ');
+        let resident: usize = pages.nth(1)?.parse().ok()?;
+        let shared: usize = pages.next()?.parse().ok()?;
+        Some(resident.saturating_sub(shared) * glibc::page_bytes())
+    }
+}
