@@ -538,3 +538,10 @@ def stars_match_empty_key(exchange):
             *reply[:2],
             without_empty_key(reply[2]),
         ]
+
+
+@known("`ZUNION`", "`AGGREGATE COUNT`", "ZUNION ZINTER ZUNIONSTORE ZINTERSTORE", ends_case=True)
+def aggregate_count(exchange):
+    has_option = (b"AGGREGATE", b"COUNT") in zip(exchange.upper, exchange.upper[1:])
+    if has_option and is_error(exchange.quorate) and "ERR syntax error" in exchange.quorate:
+        return EQUAL

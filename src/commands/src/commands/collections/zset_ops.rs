@@ -15,13 +15,16 @@ use crate::plan::Context;
 use crate::protocol::Value;
 
 const COMPLEXITY: &str = "O(N log N) for N members of all sets";
+const NO_COUNT: &str = "`AGGREGATE COUNT` of Redis 8.8 is not supported.";
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("sorted-set", "zunion", -3, READ, KeyPositions::NUMKEYS_FIRST)
         .docs("6.2.0", COMPLEXITY, "Get the union of sorted sets.")
+        .differs(NO_COUNT)
         .planned_by(|context, args| plan_read(context, args, SetOperation::Union)),
     Spec::new("sorted-set", "zinter", -3, READ, KeyPositions::NUMKEYS_FIRST)
         .docs("6.2.0", COMPLEXITY, "Get the intersection of sorted sets.")
+        .differs(NO_COUNT)
         .planned_by(|context, args| plan_read(context, args, SetOperation::Intersection)),
     Spec::new("sorted-set", "zdiff", -3, READ, KeyPositions::NUMKEYS_FIRST)
         .docs("6.2.0", COMPLEXITY, "Get the difference between the first sorted set and the others.")
@@ -31,9 +34,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(zintercard),
     Spec::new("sorted-set", "zunionstore", -4, GROW, KeyPositions::ONE)
         .docs("2.0.0", COMPLEXITY, "Store the union of sorted sets.")
+        .differs(NO_COUNT)
         .planned_by(|context, args| store_combined(context, args, "zunionstore", SetOperation::Union)),
     Spec::new("sorted-set", "zinterstore", -4, GROW, KeyPositions::ONE)
         .docs("2.0.0", COMPLEXITY, "Store the intersection of sorted sets.")
+        .differs(NO_COUNT)
         .planned_by(|context, args| store_combined(context, args, "zinterstore", SetOperation::Intersection)),
     Spec::new("sorted-set", "zdiffstore", -4, GROW, KeyPositions::ONE)
         .docs("6.2.0", COMPLEXITY, "Store the difference between the first sorted set and the others.")
