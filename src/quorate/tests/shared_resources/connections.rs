@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -13,6 +15,24 @@ const OPEN_FILES: u64 = 1024;
 
 async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     join_all((0..count).map(|_| TcpStream::connect(address))).await.into_iter().map(Result::unwrap).collect()
+}
+
+/// Returns what the server has sent on the first connection that it closes with a message.
+async fn first_message(streams: &mut [TcpStream]) -> String {
+    let mut reads = FuturesUnordered::new();
+    for stream in streams {
+        reads.push(async move {
+            let mut message = String::new();
+            stream.read_to_string(&mut message).await.unwrap();
+            message
+        });
+    }
+    while let Some(message) = reads.next().await {
+        if !message.is_empty() {
+            return message;
+        }
+    }
+    panic!("every connection was closed without a message");
 }
 
 /// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed
@@ -41,8 +61,9 @@ async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a
             idle.push(connect_many(node.resp, 1_100).await);
             idle.extend([connect_many(node.http, 200).await, connect_many(*peer, 500).await]);
         }
-        let mut refusal = String::new();
-        idle[0].last_mut().unwrap().read_to_string(&mut refusal).await.unwrap();
+        // Which ones are refused depends on the timing, because a connection displaces one that has been
+        // without a token for a second.
+        let refusal = first_message(&mut idle[0]).await;
         assert_eq!(refusal, "-ERR max number of clients reached\r\n");
 
         assert_eq!(fill_segment(&mut redis).await, Ok(()));

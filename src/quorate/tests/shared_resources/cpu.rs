@@ -136,9 +136,11 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
         let mut writer = cluster.redis(0).await;
         writer.call(&format!("RPUSH a {}", numbers(20_000))).await;
         writer.call("SET b 20000").await;
+        // A fixed number of iterations would exceed the script's time limit on a slow machine.
+        let pause = "local start = os.clock() while os.clock() - start < 1 do end";
         // The last key is not declared, so the script must run again.
         let script = format!(
-            "local a = redis.call('LLEN', KEYS[1]) for _ = 1, 5 do {BUSY_LOOP} end \
+            "local a = redis.call('LLEN', KEYS[1]) {pause} \
              return {{a, redis.call('LLEN', KEYS[1]), tonumber(redis.call('GET', 'b'))}}"
         );
         let write = "redis.call('RPUSH', KEYS[1], 'x') return redis.call('INCR', KEYS[2])";
