@@ -257,19 +257,25 @@ async fn tombstones_count_towards_the_quota_of_their_namespace() {
         cluster.client(0).put(&format!("/v1/namespaces/{eviction}"), &settings).await.json(200);
         let too_long = merge(eviction, 0, &[b'x'; 65]).await.unwrap_err();
         assert!(too_long.detail.contains("at most 64 bytes"), "{too_long}");
-        // The quotas of a new namespace take effect after a moment, so deletions are sent until they do.
-        let sent = Cell::new(0);
-        eventually("the tombstones are refused or evicted", async || {
-            let merged = merge(eviction, sent.replace(sent.get() + 10), b"other").await;
-            if eviction == "none" {
-                return merged.err().map(|error| assert!(error.detail.contains("quota"), "{error}"));
-            }
-            let stamps = cluster.client(0).get(&format!("/v1/namespaces/{eviction}.mirror")).await.json(200);
-            let stored = stamps["keys"].as_u64().unwrap() as usize;
-            (sent.get() * KEY_BYTES > 2 * QUOTA_BYTES && stored * KEY_BYTES <= QUOTA_BYTES).then_some(())
-        })
-        .await;
     }
+
+    // The quotas of a new namespace take effect after a moment, so deletions are sent until they do.
+    let sent = Cell::new(0);
+    let refusal = eventually("the tombstones are refused", async || {
+        merge("none", sent.replace(sent.get() + 10), b"other").await.err()
+    })
+    .await;
+    assert!(refusal.detail.contains("quota"), "{refusal}");
+
+    for first in (0..2 * QUOTA_BYTES / KEY_BYTES).step_by(10) {
+        merge("allkeys-s3-fifo", first, b"other").await.unwrap();
+    }
+    // Eviction follows the write that exceeds the quota, so nothing more is written during this wait.
+    eventually("the tombstones are evicted", async || {
+        let stamps = cluster.client(0).get("/v1/namespaces/allkeys-s3-fifo.mirror").await.json(200);
+        (stamps["keys"].as_u64().unwrap() as usize * KEY_BYTES <= QUOTA_BYTES).then_some(())
+    })
+    .await;
 }
 
 /// A destination without conflict resolution, which keeps the length of each value.

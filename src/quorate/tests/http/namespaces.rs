@@ -121,8 +121,12 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
     fill(client, "default", 1_500, 10_000).await;
     let found = get_namespace(client, "default").await;
     let keys = found["keys"].as_u64().unwrap();
-    let bytes = found["bytes"].as_u64().unwrap();
-    assert!((500..900).contains(&keys) && bytes < 8 << 20, "{found}");
+    assert!((500..900).contains(&keys), "{found}");
+    // Eviction follows the write that exceeds the limit, and the last batch is an eighth of the memory.
+    eventually("the keys fit into the memory", async || {
+        (get_namespace(client, "default").await["bytes"].as_u64().unwrap() < 8 << 20).then_some(())
+    })
+    .await;
     assert_eq!(client.get("/v1/kv/default/1499").await.status, 200, "what was just written is there");
     for group in 1..=data_groups() {
         eventually("the replicas are equal", async || {
