@@ -23,8 +23,8 @@ record_steps() {
     # The record lists every step from the start, so that an interrupted run shows what it has skipped.
     names=$(LIST_STEPS=1 ".ci/${0##*/}")
     # shellcheck disable=SC2086 # Each name is one word.
-    .ci/validation begin $names
-    export RECORD_STEPS=1
+    RECORDED_COMMIT=$(.ci/validation begin $names)
+    export RECORDED_COMMIT
 }
 
 # If STEPS is set, only the steps whose names match that regular expression run. LIST_STEPS prints the names instead.
@@ -46,14 +46,14 @@ run_step() {
         printf '== %s: FAILED after %d s\n' "$name" $((SECONDS - start))
         result=failed
     fi
-    [[ -z ${RECORD_STEPS:-} ]] || .ci/validation add "$name" $result $((SECONDS - start)) || exit
+    [[ -z ${RECORDED_COMMIT:-} ]] || .ci/validation add "$RECORDED_COMMIT" "$name" $result $((SECONDS - start)) || exit
     [[ $result == passed ]]
 }
 
 # step NAME COMMAND…: runs a check. A failure ends the script, unless the steps are recorded.
 step() {
     is_selected "$1" || return 0
-    if [[ -z ${RECORD_STEPS:-} ]]; then
+    if [[ -z ${RECORDED_COMMIT:-} ]]; then
         run_step "$@" || exit
     elif .ci/validation passed "$1"; then
         printf '\n== %s: passed earlier\n' "$1"
@@ -72,7 +72,7 @@ prerequisite() {
 # Prints the verdict. A selection may match nothing in one script, because .ci/full passes it on to .ci/run.
 report_steps() {
     [[ -z ${LIST_STEPS:-} ]] || return 0
-    [[ -z ${RECORD_STEPS:-} ]] || printf '\n== %s\n' "$(.ci/validation summary)"
+    [[ -z ${RECORDED_COMMIT:-} ]] || printf '\n== %s\n' "$(.ci/validation summary)"
     if ((${#failed_steps[@]})); then
         printf '\n== FAILED: %s\n' "${failed_steps[*]}"
         return 1
