@@ -12,7 +12,7 @@ const DATA_GROUP: GroupId = 1;
 const STALL: Duration = Duration::from_secs(2);
 
 /// Starts three nodes, and waits for their liveness connections. The timeouts tolerate a loaded machine, but
-/// the failure detector (0.6 s) and the election timer (at most 1.4 s) both expire within [`STALL`].
+/// the failure detector (1 s) and the election timer (at most 1.4 s) both expire within [`STALL`].
 async fn start(configure: impl Fn(&mut Config)) -> Cluster {
     let cluster = Cluster::of_with(3, |config| {
         config.groups = 1;

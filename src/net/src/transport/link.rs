@@ -215,11 +215,11 @@ impl Link {
         }
     }
 
-    /// Queues a stall notice on an open connection, unless other frames are queued.
+    /// Queues a stall notice on an open connection.
     pub(super) fn send_stall_notice(&self) {
         let mut state = self.state.lock();
         if state.phase == LinkPhase::Connected {
-            state.queue.signal(FrameKind::Stalled, &self.wake);
+            state.queue.stall_notice(&self.wake);
         }
     }
 

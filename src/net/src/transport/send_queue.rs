@@ -78,17 +78,25 @@ impl SendQueue {
         self.frames.push_front(frame);
     }
 
-    /// Queues a heartbeat and wakes the writer, unless other frames are queued.
+    /// Queues a heartbeat and wakes the writer, unless other frames are queued. Any frame shows that the
+    /// sender is alive.
     pub(super) fn heartbeat(&mut self, wake: &Notify) {
-        self.signal(FrameKind::Heartbeat, wake);
+        if self.frames.is_empty() {
+            self.signal(FrameKind::Heartbeat, wake);
+        }
     }
 
-    /// Queues a frame without a body and wakes the writer, unless other frames are queued.
-    pub(super) fn signal(&mut self, kind: FrameKind, wake: &Notify) {
-        if self.frames.is_empty() {
-            self.push_first(PeerFrame::control(kind, Bytes::new()));
-            wake.notify_one();
+    /// Queues a stall notice and wakes the writer, unless a notice is already next. No other frame can
+    /// replace it, and the timer of the probes may queue a ping just before each notice.
+    pub(super) fn stall_notice(&mut self, wake: &Notify) {
+        if self.frames.front().is_none_or(|next| next.kind != FrameKind::Stalled) {
+            self.signal(FrameKind::Stalled, wake);
         }
+    }
+
+    fn signal(&mut self, kind: FrameKind, wake: &Notify) {
+        self.push_first(PeerFrame::control(kind, Bytes::new()));
+        wake.notify_one();
     }
 
     /// Moves about [`WRITE_BATCH_BYTES`] of frames and one fragment to `batch`, dropping the frames for which
@@ -151,6 +159,21 @@ mod tests {
         queue.take(&mut batch, |frame| frame.call != 1);
         assert_eq!((batch.len(), batch[0].call, queue.len(), queue.bytes()), (1, 2, 0, 0));
         assert_eq!(queue.push(frame(3, 10)), Ok(()));
+    }
+
+    #[test]
+    fn queued_ping_replaces_a_heartbeat_but_not_a_stall_notice() {
+        let mut queue = SendQueue::new(10, usize::MAX);
+        let wake = Notify::new();
+        queue.push(PeerFrame::control(FrameKind::Ping, Bytes::new())).unwrap();
+        for _ in 0..2 {
+            queue.heartbeat(&wake);
+            queue.stall_notice(&wake);
+        }
+        let mut batch = Vec::new();
+        queue.take(&mut batch, |_| true);
+        let kinds: Vec<_> = batch.iter().map(|frame| frame.kind).collect();
+        assert_eq!(kinds, [FrameKind::Stalled, FrameKind::Ping]);
     }
 
     #[test]
