@@ -37,3 +37,13 @@ sys.modules["testcontainers.redis"].RedisContainer = RedisContainer
 @pytest.fixture
 async def event_loop():
     return asyncio.get_running_loop()
+
+
+@pytest.fixture(autouse=True)
+def log_without_server_statistics(request, caplog):
+    """One test asserts that a job's result, 42, is nowhere in the log. The server's memory usage may have those digits."""
+    if request.node.originalname == "test_job_successful_no_result_logging":
+        with caplog.filtering(lambda record: "mem_usage=" not in record.getMessage()):
+            yield
+    else:
+        yield
