@@ -178,6 +178,14 @@ fn several_groups_behave_like_one_redis() {
     assert_valid(Profile::Redis, 2..short_or_full(4, 8));
 }
 
+/// Regression test: a group that had lost all its slots kept its share of a quota that was then removed, and
+/// evicted the next key that migrated to it.
+#[test]
+#[ignore = "long: simulates a cluster with faults"]
+fn group_without_slots_forgets_its_quotas() {
+    assert_valid(Profile::Redis, 945..946);
+}
+
 /// Regression test: after a leader's snapshot store failed, requests waiting for the next leader spun without
 /// yielding.
 #[test]

@@ -103,6 +103,11 @@ impl ReplicaQuotas {
         )
     }
 
+    /// Forgets the quotas. Like a new replica, this one evicts nothing until it receives others.
+    pub fn clear(&self) {
+        self.leadership.applied.evictor.clear_quotas(&self.leadership.map.read());
+    }
+
     /// Returns whether the replica has received its group's quotas.
     pub fn are_known(&self) -> bool {
         self.leadership.applied.evictor.has_quotas()

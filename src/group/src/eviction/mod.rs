@@ -242,6 +242,13 @@ impl Evictor {
         self.has_quotas.store(true, Ordering::Release);
     }
 
+    pub(crate) fn clear_quotas(&self, map: &TtlMap) {
+        if self.has_quotas.swap(false, Ordering::AcqRel) {
+            *self.quotas.write() = Arc::default();
+            self.check_quotas(map);
+        }
+    }
+
     /// Compares the map with its quotas. Called after each applied entry.
     pub(crate) fn check_quotas(&self, map: &TtlMap) {
         let quotas = self.quotas.read();
