@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
-use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::resource_plan::log_cache_bytes;
 use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
@@ -84,15 +83,12 @@ impl<'a> MemoryShares<'a> {
         let nodes = self.metadata.groups.get(&group)?.iter().filter_map(|node| self.nodes.get(node));
         let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
         let own = |(&id, settings): (&NamespaceId, &NamespaceSettings)| {
-            let limit = |max: Option<u64>| max.map_or(u64::MAX, |max| share(max, slots, SLOTS.into()));
-            let bytes_max = limit(settings.memory_max_bytes);
-            let keys_max = limit(settings.keys_max);
             (
                 id,
                 GroupNamespaceQuota {
                     eviction: self.metadata.eviction_of(id),
-                    bytes_max,
-                    keys_max,
+                    bytes_max: settings.memory_max_bytes.unwrap_or(u64::MAX),
+                    keys_max: settings.keys_max.unwrap_or(u64::MAX),
                     idle_ms: settings.idle_ttl_ms,
                     is_sync: self.metadata.replication_of(id) == ReplicationMode::Sync,
                 },
@@ -185,11 +181,11 @@ mod tests {
         let expected = GroupNamespaceQuota {
             eviction: EvictionPolicy::VolatileS3Fifo,
             bytes_max: u64::MAX,
-            keys_max: 250,
+            keys_max: 1000,
             idle_ms: None,
             is_sync: true,
         };
-        assert_eq!(quotas.namespaces[&7], expected);
+        assert_eq!((quotas.slots, quotas.namespaces[&7]), (4096, expected));
         assert_eq!(shares.quotas_of(9), None);
     }
 

@@ -54,7 +54,7 @@ pub struct GroupQuotas {
     pub stamp_owners: BTreeMap<NamespaceId, NamespaceId>,
 }
 
-/// A group's share of one namespace's quota.
+/// A namespace's quotas in the whole cluster. Each group enforces a share, in proportion to its slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupNamespaceQuota {
     /// The namespace's eviction policy.
@@ -67,6 +67,22 @@ pub struct GroupNamespaceQuota {
     pub idle_ms: Option<u64>,
     /// Whether the namespace's replication mode is `sync`.
     pub is_sync: bool,
+}
+
+impl GroupNamespaceQuota {
+    /// Returns the share of a group with this many slots, which is at least one key and one byte.
+    fn share(&self, slots: u64) -> Self {
+        let share = |max| scale(max, slots, SLOTS.into()).max(1);
+        Self { bytes_max: share(self.bytes_max), keys_max: share(self.keys_max), ..*self }
+    }
+}
+
+/// Converts a quota for `of` slots into one for `slots`, rounded down.
+fn scale(max: u64, slots: u64, of: u64) -> u64 {
+    if slots == of {
+        return max;
+    }
+    u64::try_from(u128::from(max) * u128::from(slots) / u128::from(of.max(1))).unwrap_or(u64::MAX)
 }
 
 impl Default for GroupQuotas {
@@ -129,6 +145,7 @@ impl GroupQuotas {
         let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
         let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
             let count = self.usage(map, *namespace);
+            let own = own.share(self.slots);
             is_near(count.keys, own.keys_max) || is_near(count.bytes, own.bytes_max)
         };
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
@@ -136,12 +153,8 @@ impl GroupQuotas {
 
     /// The slot table lags behind a migration. Until it catches up, the quotas grow with the slots that are
     /// stored here. Otherwise the arriving keys would cause evictions although memory is free.
-    fn scaled(&self, max: u64, stored_slots: u64) -> u64 {
-        if stored_slots <= self.slots {
-            return max;
-        }
-        let scaled = u128::from(max) * u128::from(stored_slots) / u128::from(self.slots.max(1));
-        u64::try_from(scaled).unwrap_or(u64::MAX)
+    fn current_slots(&self, map: &TtlMap) -> u64 {
+        self.slots.max(map.stored_slot_count() as u64)
     }
 
     /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota and each namespace's
@@ -150,14 +163,14 @@ impl GroupQuotas {
         if !self.allow_eviction(map) {
             return Vec::new();
         }
-        let stored_slots = map.stored_slot_count() as u64;
-        let scaled = |max: u64| self.scaled(max, stored_slots);
-        let total =
-            Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
+        let slots = self.current_slots(map);
+        let bytes_max = scale(self.bytes_max, slots, self.slots);
+        let total = Excess { bytes: (map.bytes() + overhead).saturating_sub(bytes_max), keys: 0 };
         let own = self.namespaces.iter().filter_map(|(&namespace, own)| {
             let count = self.usage(map, namespace);
-            let bytes = count.bytes.saturating_sub(scaled(own.bytes_max));
-            let excess = Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) };
+            let own = own.share(slots);
+            let bytes = count.bytes.saturating_sub(own.bytes_max);
+            let excess = Excess { bytes, keys: count.keys.saturating_sub(own.keys_max) };
             if excess.keys == 0 && bytes > 0 {
                 return Some((Some(self.evicted_for(map, namespace)?), excess));
             }

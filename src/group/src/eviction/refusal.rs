@@ -8,7 +8,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Growth};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 
-use super::{Evictor, GroupQuotas};
+use super::{Evictor, GroupNamespaceQuota, GroupQuotas};
 use crate::limits::COMPANION_RESERVE_DIVISOR;
 
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
@@ -23,6 +23,7 @@ impl GroupQuotas {
     pub(super) fn has_full_namespace(&self, map: &TtlMap, stuck: &StuckQuotas) -> bool {
         self.namespaces.iter().any(|(&namespace, own)| {
             let usage = self.usage(map, namespace);
+            let own = own.share(self.slots);
             let has_full_companion = || {
                 self.companion_bytes(map, namespace) >= own.bytes_max / COMPANION_RESERVE_DIVISOR
                     && self.companions(namespace).any(|companion| !self.evicts_from(map, companion, stuck))
@@ -32,15 +33,14 @@ impl GroupQuotas {
         })
     }
 
-    fn refusal(&self, map: &TtlMap, key: &Key, stored_slots: u64, stuck: &StuckQuotas) -> Option<String> {
+    fn refusal(&self, map: &TtlMap, key: &Key, slots: u64, stuck: &StuckQuotas) -> Option<String> {
         let owner = self.owner_of(key.namespace());
         let own = self.namespaces.get(&owner)?;
         if self.evicts_from(map, key.namespace(), stuck) {
             return None;
         }
         let usage = self.usage(map, owner);
-        let bytes_max = self.scaled(own.bytes_max, stored_slots);
-        let keys_max = self.scaled(own.keys_max, stored_slots);
+        let GroupNamespaceQuota { bytes_max, keys_max, .. } = own.share(slots);
         let is_companion = owner != key.namespace();
         if is_companion && self.companion_bytes(map, owner) < bytes_max / COMPANION_RESERVE_DIVISOR {
             return None;
@@ -71,7 +71,7 @@ impl Evictor {
     pub(crate) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
         let quotas = self.quotas.read();
         let stuck = self.stuck.lock().clone();
-        let stored_slots = map.stored_slot_count() as u64;
+        let slots = quotas.current_slots(map);
         for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
             // A `Set` of a staged value needs no more memory, but adds the value to the namespace.
             let adds_data = command.growth_on(map) == Growth::Data || matches!(command, Command::Set(_));
@@ -83,7 +83,7 @@ impl Evictor {
             // The marker for an absent key is stored in another namespace, and its key is only deleted.
             let is_stored = |key: &&Key| command.as_set().is_none_or(|set| set.key == **key);
             let mut written = command.written_keys().filter(is_stored).chain(imported);
-            if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, stored_slots, &stuck)) {
+            if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, slots, &stuck)) {
                 return Some(reason);
             }
         }

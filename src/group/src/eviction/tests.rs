@@ -124,6 +124,31 @@ fn quota_is_enforced_and_new_keys_survive() {
     assert!(cache.map.key_count() >= 97, "{} keys", cache.map.key_count());
 }
 
+/// The group has received all slots, but the slot table still gives it 1.8 of the 100 keys.
+#[test]
+fn share_is_not_rounded_before_it_grows_with_arriving_slots() {
+    for eviction in [EvictionPolicy::Lru, EvictionPolicy::None] {
+        let mut cache = Cache::new(eviction, 100);
+        let quotas = GroupQuotas::clone(&cache.evictor.quotas.read());
+        cache.evictor.set_quotas(GroupQuotas { slots: 300, ..quotas }, &cache.map);
+        let another = [Command::Set(Set {
+            key: Key::new(0, b"another").unwrap(),
+            value: Bytes::new(),
+            content: Content::Octets,
+            expiry: Expiry::Never,
+            condition: Condition::None,
+        })];
+        for key in 0..100 {
+            assert_eq!(cache.evictor.refusal(&cache.map, &another), None);
+            cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+        }
+        assert_eq!(cache.map.key_count(), 100);
+        let is_refused = cache.evictor.refusal(&cache.map, &another).is_some();
+        cache.apply(&another);
+        assert!(is_refused || cache.evictor.is_over(), "{eviction}");
+    }
+}
+
 #[test]
 fn volatile_policy_spares_persistent_keys_and_locks() {
     let mut cache = Cache::new(EvictionPolicy::VolatileLru, 200);
