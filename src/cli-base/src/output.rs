@@ -205,7 +205,7 @@ fn format_failure(failure: &Failure) -> String {
     match (failure.partial, failure.outcome) {
         (Some(keys), _) => {
             text += &format!(
-                "outcome: partial (at least {} written; nothing was rolled back)\n",
+                "outcome: partial (at least {} written or deleted; nothing was rolled back)\n",
                 plural(keys, "key")
             )
         }

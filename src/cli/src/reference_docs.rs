@@ -46,7 +46,7 @@ With `-o json` an error, including a usage error, is one JSON object on the last
 | `exit_code` | The exit code of the process. |
 | `message` | The description of the error. |
 | `outcome` | Only for writes: `not_applied`, `unknown` or `partial`. |
-| `keys_written` | Only if the outcome is `partial`: at least this many keys were written. |
+| `keys_written` | Only if the outcome is `partial`: at least this many keys were written or deleted. |
 | `hint` | A remedy, if one is known. |
 ";
 
