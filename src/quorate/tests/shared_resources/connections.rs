@@ -2,9 +2,7 @@
 
 use std::net::SocketAddr;
 
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -17,22 +15,22 @@ async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     join_all((0..count).map(|_| TcpStream::connect(address))).await.into_iter().map(Result::unwrap).collect()
 }
 
-/// Returns what the server has sent on the first connection that it closes with a message.
-async fn first_message(streams: &mut [TcpStream]) -> String {
-    let mut reads = FuturesUnordered::new();
-    for stream in streams {
-        reads.push(async move {
-            let mut message = String::new();
-            stream.read_to_string(&mut message).await.unwrap();
-            message
-        });
+/// Takes the 447 connections that the first node has left, and checks that it refuses another. They
+/// authenticate, because a slow node would otherwise displace them.
+async fn check_connection_limit(cluster: &ThreeNodes) {
+    let mut tokens = Vec::new();
+    // No user may take all free connections.
+    for (user, count) in [("a", 400), ("b", 40), ("c", 6), ("d", 1)] {
+        tokens.push((cluster.token(user, &["~* +@all -@admin"]).await, count));
     }
-    while let Some(message) = reads.next().await {
-        if !message.is_empty() {
-            return message;
+    let mut connections = Vec::new();
+    for (token, count) in tokens {
+        for _ in 0..count {
+            connections.push(cluster.redis_as(0, &token).await);
         }
     }
-    panic!("every connection was closed without a message");
+    let refusal = Redis::connect(cluster.nodes[0].resp).await.read_to_end().await;
+    assert_eq!(refusal, b"-ERR max number of clients reached\r\n");
 }
 
 /// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed
@@ -56,15 +54,17 @@ async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a
         cluster.nodes[0].wait_for_log("lowered the connection limits").await;
         let mut redis = cluster.redis(0).await;
         assert_eq!(redis.call("CONFIG GET maxclients").await, "[\"maxclients\", \"448\"]");
+        check_connection_limit(&cluster).await;
+        let observer = tokio::sync::Mutex::new(&mut redis);
+        eventually("those connections have ended", async || {
+            (observer.lock().await.call("CLIENT LIST").await.matches("id=").count() == 1).then_some(())
+        })
+        .await;
         let mut idle = Vec::new();
         for (node, peer) in cluster.nodes.iter().zip(&cluster.peers) {
             idle.push(connect_many(node.resp, 1_100).await);
             idle.extend([connect_many(node.http, 200).await, connect_many(*peer, 500).await]);
         }
-        // Which ones are refused depends on the timing, because a connection displaces one that has been
-        // without a token for a second.
-        let refusal = first_message(&mut idle[0]).await;
-        assert_eq!(refusal, "-ERR max number of clients reached\r\n");
 
         assert_eq!(fill_segment(&mut redis).await, Ok(()));
         eventually("a request displaces an idle connection", async || {
