@@ -36,8 +36,9 @@ pub const RESP_LOGGED_VALUE_BYTES_MAX: usize = 16 << 10;
 pub const RESP_RUN_READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
-/// How long the messages of a transaction wait for the outcome of another one that writes the same key.
-pub const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// The percentage of their sender's request timeout for which the messages of a transaction wait for the
+/// outcome of another one that writes the same key. They can wait twice, so it must be below 50.
+pub const MESSAGE_DELAY_PERCENT: u32 = 40;
 /// How often waiting messages check whether the sender of that other transaction has failed.
 pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a node expects the messages of an announced transaction that delays no other.

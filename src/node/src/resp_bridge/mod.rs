@@ -5,6 +5,7 @@ mod broadcast;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broadcast::Broadcasts;
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::transport::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{LEADER_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
+use crate::limits::LEADER_CHECK_INTERVAL;
 use crate::requests::Requests;
 use crate::rpc;
 
@@ -155,8 +156,8 @@ impl RespBridge {
     }
 
     /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down
-    /// or slow.
-    pub async fn query_node(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
+    /// or takes longer than `within`.
+    pub async fn query_node(&self, peer: NodeId, query: Bytes, within: Duration) -> Option<Bytes> {
         if peer == self.requests.router.storage.id {
             return Some(self.redis()?.handle_query(query).await);
         }
@@ -171,7 +172,7 @@ impl RespBridge {
         {
             return None;
         }
-        requests.router.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, REQUEST_TIMEOUT_DEFAULT).await.ok()
+        requests.router.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, within).await.ok()
     }
 
     /// Forwards a script to `node`, which leads the group of `key`, and returns the result of

@@ -7,6 +7,7 @@ mod reorder_buffer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,6 +16,7 @@ use quorate_base::key::Key;
 use quorate_base::{NodeId, mutant, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
+use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Delegation, Latches, WriteOk};
 use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
@@ -23,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::RespShared;
-use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_SENDER_CHECK_INTERVAL};
+use crate::limits::{MESSAGE_DELAY_PERCENT, MESSAGE_SENDER_CHECK_INTERVAL};
 
 pub(crate) use self::reorder_buffer::ReorderBuffer;
 
@@ -145,8 +147,12 @@ pub(crate) async fn publish(
         return Vec::new();
     }
     let Publication { id, nodes, versions } = publication.unwrap_or_default();
+    // A short request timeout must not disconnect subscribers sooner. The receivers get the value, because
+    // their own may be longer than this node waits for them.
+    let within = node.request_timeout().max(REQUEST_TIMEOUT_DEFAULT);
     let mut body = request(DELIVER, id);
     put_value(&mut body, &(nodes, versions, messages));
+    put_value(&mut body, &(within.as_millis() as u32));
     let mut counts = vec![0; messages.len()];
     let mut delayed = Vec::new();
     for (from, response) in send(node, body).await {
@@ -159,7 +165,8 @@ pub(crate) async fn publish(
     // The client's later messages must not overtake these.
     let mut query = vec![COMMIT_ORDER];
     put_u64(&mut query, id);
-    join_all(delayed.into_iter().map(|from| node.resp_bridge().query_node(from, query.clone().into()))).await;
+    let delivery = |from| node.resp_bridge().query_node(from, query.clone().into(), within);
+    join_all(delayed.into_iter().map(delivery)).await;
     counts
 }
 
@@ -188,13 +195,15 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
         CANCEL => buffer.lock().cancel(id, &deliver),
         DELIVER => {
             let (nodes, versions, messages): (Vec<NodeId>, Vec<u64>, Vec<Message>) = input.value()?;
+            let within_ms: u32 = input.value()?;
+            let delay_max = Duration::from_millis(within_ms.into()) * MESSAGE_DELAY_PERCENT / 100;
             let (is_delayed, counts) = if versions.is_empty() || mutant!(DeliverOnArrival) {
                 (false, messages.iter().map(deliver).collect())
             } else {
                 if !shared.node().is_some_and(|node| nodes.contains(&node.id())) {
                     buffer.lock().cancel(id, &deliver);
                 }
-                commit_messages(shared, id, versions, messages, bytes)
+                commit_messages(shared, id, versions, messages, bytes, delay_max)
             };
             out.push(u8::from(is_delayed));
             for count in counts {
@@ -218,6 +227,7 @@ fn commit_messages(
     versions: Vec<u64>,
     messages: Vec<Message>,
     bytes: usize,
+    delay_max: Duration,
 ) -> (bool, Vec<u64>) {
     let channels: Vec<_> =
         messages.iter().map(|message| (message.is_shard, message.channel.clone())).collect();
@@ -243,7 +253,7 @@ fn commit_messages(
     shared.delayed_messages.lock().insert(id, delayed);
     let shared = shared.clone();
     task::spawn(async move {
-        if !await_release(&shared, id, delivered).await {
+        if !await_release(&shared, id, delay_max, delivered).await {
             disconnect(&shared, &channels);
         }
         shared.delayed_messages.lock().remove(&id);
@@ -254,18 +264,23 @@ fn commit_messages(
 
 /// Waits for delayed messages, and ends the announcements that delay them for too long. Returns whether they
 /// were delivered.
-async fn await_release(shared: &RespShared, id: u64, mut delivered: oneshot::Receiver<Vec<u64>>) -> bool {
+async fn await_release(
+    shared: &RespShared,
+    id: u64,
+    delay_max: Duration,
+    mut delivered: oneshot::Receiver<Vec<u64>>,
+) -> bool {
     let buffer = &shared.reorder_buffer;
     let deliver = |message: &Message| deliver(shared, message);
     let has_failed = |sender| shared.node().is_some_and(|node| node.has_failed(sender));
-    let mut overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
+    let mut overdue_at = Instant::now() + delay_max;
     loop {
         match timeout(MESSAGE_SENDER_CHECK_INTERVAL, &mut delivered).await {
             Ok(counts) => return counts.is_ok(),
             Err(_) if Instant::now() < overdue_at => buffer.lock().cancel_failed(id, &has_failed, &deliver),
             Err(_) => {
-                buffer.lock().stop_waiting(id, &deliver);
-                overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
+                buffer.lock().stop_waiting(id, delay_max, &deliver);
+                overdue_at = Instant::now() + delay_max;
             }
         }
     }

@@ -6,6 +6,7 @@
 //! dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Message;
-use crate::limits::{ANNOUNCEMENT_TTL, MESSAGE_DELAY_MAX, REORDER_BUFFER_BYTES_MAX};
+use crate::limits::{ANNOUNCEMENT_TTL, REORDER_BUFFER_BYTES_MAX};
 
 /// The estimated memory of a key's index entries.
 const KEY_EXTRA_BYTES: usize = 512;
@@ -128,10 +129,10 @@ impl ReorderBuffer {
         counts_rx
     }
 
-    /// Called each time that a committed transaction has waited for [`MESSAGE_DELAY_MAX`]. The first call
+    /// Called each time that a committed transaction has waited for `delay_max`. The first call
     /// drops the overdue announcements on its keys, whose senders have probably failed. The second drops the
     /// transaction.
-    pub(super) fn stop_waiting(&mut self, id: u64, deliver: Deliver<'_>) {
+    pub(super) fn stop_waiting(&mut self, id: u64, delay_max: Duration, deliver: Deliver<'_>) {
         let Some(&sequence) = self.sequences.get(&id) else { return };
         let Some(Pending { commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {
             return;
@@ -139,7 +140,7 @@ impl ReorderBuffer {
         if std::mem::replace(&mut commit.has_timed_out, true) {
             return self.discard(sequence, deliver);
         }
-        self.discard_announced(sequence, |other| other.announced_at.elapsed() >= MESSAGE_DELAY_MAX, deliver);
+        self.discard_announced(sequence, |other| other.announced_at.elapsed() >= delay_max, deliver);
     }
 
     /// Drops the announcements of failed nodes on the keys of a waiting transaction.
@@ -295,8 +296,9 @@ mod tests {
         node.announce(1, &["a"]);
         node.announce(2, &["a"]);
         assert!(node.commit(2, &[2]).is_empty());
-        tokio::time::advance(MESSAGE_DELAY_MAX).await;
-        assert_eq!(node.with(|buffer, deliver| buffer.stop_waiting(2, deliver)), [2]);
+        let delay_max = Duration::from_secs(2);
+        tokio::time::advance(delay_max).await;
+        assert_eq!(node.with(|buffer, deliver| buffer.stop_waiting(2, delay_max, deliver)), [2]);
         assert!(node.commit(1, &[1]).is_empty());
     }
 }

@@ -238,7 +238,9 @@ async fn topics(call: &Call<'_>, kind: TopicKind) -> BTreeMap<Bytes, u64> {
     if call.session.listener_kind == ListenerKind::Cluster {
         return all;
     }
-    let query = |peer| call.node.resp_bridge().query_node(peer, Bytes::from(vec![TOPICS, kind as u8]));
+    let within = call.node.request_timeout();
+    let query =
+        |peer| call.node.resp_bridge().query_node(peer, Bytes::from(vec![TOPICS, kind as u8]), within);
     for response in
         join_all(call.node.resp_bridge().peers().into_iter().map(query)).await.into_iter().flatten()
     {
