@@ -63,6 +63,13 @@ def words(text):
     return [encode(word) for word in text.split()]
 
 
+def watched(key, commands):
+    """Watches a key, runs the commands, and tests whether a transaction aborts. The DUMPs show what changed."""
+    check = [[b"DUMP", key], [b"MULTI"], words("SET scratch 1"), words("DEL scratch"), [b"EXEC"]]
+    # EXISTS makes Redis delete the key first if it has expired.
+    return [[b"EXISTS", key], [b"WATCH", key], [b"DUMP", key], *commands, *check]
+
+
 def generate_case(seed, reference):
     generator = Generator(seed, reference)
     steps = [[words("SET fixed-string text"), words("RPUSH fixed-list a")]]
@@ -151,14 +158,11 @@ class Generator:
         return steps + [[[self.random.choice([b"EXEC"] * 9 + [b"DISCARD"])]]]
 
     def watch(self):
-        """Watches a key, runs a command on it, and tests whether a transaction aborts. The DUMPs show what changed."""
         step = self.step(is_nested=False)
         keys = [argument for command in step for argument in command if argument.decode("latin-1") in grammar.ANY_KEY]
         key = self.random.choice(keys or [b"s1"])
         unwatch = [[b"UNWATCH"]] if self.random.random() < 0.1 else []
-        check = [[b"DUMP", key], [b"MULTI"], words("SET scratch 1"), words("DEL scratch"), [b"EXEC"]]
-        # EXISTS makes Redis delete the key first if it has expired.
-        return [[b"EXISTS", key], [b"WATCH", key], [b"DUMP", key], *step, *unwatch, *check]
+        return watched(key, step + unwatch)
 
     def script(self):
         name = self.random.choice([b"EVAL"] * 9 + [b"EVAL_RO"] + [b"FCALL"] * 3 + [b"FCALL_RO"])

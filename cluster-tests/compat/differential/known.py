@@ -15,7 +15,7 @@ from support.resp import is_error, is_null
 
 EQUAL = (None, None)
 KEY_LENGTH_ERROR = r"-ERR key of \d+ bytes exceeds the limit"
-# The reply to the transaction of `Generator.watch` if it is not aborted.
+# The reply to the transaction of `generate.watched` if it is not aborted.
 WATCH_COMMITTED = ["*", "+OK", ":1"]
 KNOWN = []
 
@@ -521,7 +521,7 @@ def watched_neighbour(exchange):
 @known("`WATCH`", "leaves the key as it was", "EXEC")
 def watched_no_op(exchange):
     names, has_changed = since_watch(exchange)
-    may_do_nothing = names & {"LTRIM"}
+    may_do_nothing = names & {"LTRIM", "APPEND"}
     if is_null(exchange.redis) and exchange.quorate == WATCH_COMMITTED and may_do_nothing and not has_changed:
         return EQUAL
 

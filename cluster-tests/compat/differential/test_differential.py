@@ -3,6 +3,7 @@
 import os
 import random
 import re
+import shlex
 import time
 from collections import Counter
 
@@ -11,7 +12,7 @@ import pytest
 from compat.differential import grammar, known
 from compat.differential.compare import Servers, run_case
 from compat.differential.display import show_command, show_reply
-from compat.differential.generate import Case, generate_case, words
+from compat.differential.generate import Case, generate_case, watched, words
 from support import ROOT
 from support.cluster import Cluster, Redis
 from support.resp import Connection, call, is_error
@@ -23,6 +24,22 @@ COVERAGE_COMMANDS_MIN = 50_000
 # These report replicas and syncs, and the Redis under test has neither.
 NOT_COVERED = {"WAIT", "WAITAOF"}
 PROGRESS_SECONDS = 30
+# For each command that creates the key, writes that leave it as it was. Random cases rarely watch such a write.
+NO_OP_WRITES = {
+    "SET k 1": """APPEND k ''; SETRANGE k 0 ''; SETRANGE k 0 1; SET k 1; SET k 2 NX; SETNX k 2; GETSET k 1; MSET k 1; MSETNX k 2;
+        INCRBY k 0; DECRBY k 0; INCRBYFLOAT k 0; SETBIT k 0 0; BITFIELD k INCRBY u8 0 0; BITFIELD k SET u8 0 49; BITOP OR k k;
+        GETEX k; RENAME k k; RENAMENX k k; EXPIRE k 9000 XX; COPY absent k REPLACE""",
+    "SET k 1 EXAT 4000000000": "EXPIREAT k 4000000000; GETEX k EXAT 4000000000; EXPIRE k 9000 NX; SET k 1 KEEPTTL",
+    "RPUSH k 1": """LTRIM k 0 -1; LSET k 0 1; LREM k 0 2; LPOP k 0; RPOP k 0; LINSERT k BEFORE 2 3; LMOVE k k LEFT LEFT;
+        RPOPLPUSH k k; SORT k STORE k""",
+    "HSET k a 1": "HSET k a 1; HMSET k a 1; HSETNX k a 2; HINCRBY k a 0; HINCRBYFLOAT k a 0; HDEL k b",
+    "SADD k a": "SADD k a; SREM k b; SMOVE k k a; SMOVE k other b; SUNIONSTORE k k; SINTERSTORE k k; SDIFFSTORE k k",
+    "ZADD k 1 a": """ZADD k 1 a; ZADD k GT 0 a; ZADD k INCR 0 a; ZINCRBY k 0 a; ZREM k b; ZPOPMIN k 0; ZREMRANGEBYRANK k 1 2;
+        ZREMRANGEBYSCORE k 2 3; ZUNIONSTORE k 1 k; ZRANGESTORE k k 0 -1""",
+    "GEOADD k 1 1 a": "GEOADD k 1 1 a; GEOSEARCHSTORE k k FROMMEMBER a BYRADIUS 1 km",
+    "PFADD k a": "PFADD k; PFADD k a; PFMERGE k; PFMERGE k k",
+    "XADD k 1 a 1": "XTRIM k MAXLEN 1; XDEL k 2; XSETID k 1",
+}
 
 
 def signature(exchange):
@@ -98,13 +115,29 @@ def start_redis(testbed):
     return redis
 
 
+def start_nodes(testbed, options):
+    return [start_redis(testbed)] if options.reference else Cluster(testbed, size=options.nodes).start().nodes
+
+
 def test_known_differences_are_documented():
     assert not list(known.check_documented(DOCUMENT.read_text()))
 
 
+def test_watched_no_op_writes_match(testbed, options):
+    redis = start_redis(testbed)
+    servers = Servers(redis.resp, start_nodes(testbed, options)[0].resp, identify(redis))
+    differing = []
+    for create, writes in NO_OP_WRITES.items():
+        for write in writes.split(";"):
+            command = [word.encode() for word in shlex.split(write)]
+            for difference in run_case(servers, Case(2, [[words(create)], watched(b"k", [command])])).differences:
+                differing.append(f"{write.strip()}: Redis {difference.redis}, Quorate {difference.quorate}")
+    assert not differing, "\n".join(differing)
+
+
 def test_replies_and_state_match(testbed, options):
     redis = start_redis(testbed)
-    nodes = [start_redis(testbed)] if options.reference else Cluster(testbed, size=options.nodes).start().nodes
+    nodes = start_nodes(testbed, options)
     servers = Servers(redis.resp, nodes[0].resp, identify(redis))
     seed = first_seed = random.randrange(10**9) if options.seed is None else options.seed
     print(f"{servers.reference}, seed {seed}", flush=True)
