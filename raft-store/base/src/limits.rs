@@ -202,8 +202,10 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
 /// The bytes of a string that a preview shows.
 pub const PREVIEW_BYTES: usize = 128;
 /// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk
-/// is a header with the invalidations. Large values span several chunks.
+/// is a header with the invalidations and the namespaces. Large values span several chunks.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);
+/// The names and settings of all namespaces, in bytes of JSON. They are part of a snapshot's header.
+pub const NAMESPACE_CATALOG_BYTES_MAX: usize = 6 << 20;
 /// The size of one database value, in bytes. A longer chunk is split into pieces, because the database writes
 /// a value in one go, which stalls WAL syncs. Two pieces fit into one database slot, as two chunks do.
 pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use quorate_base::key::NamespaceId;
 use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -79,4 +80,13 @@ pub enum Rejection {
     /// the proposal is obsolete. A sender that still waits for it sends the commands again.
     #[error("too many replies are waiting to be acknowledged; retry later")]
     NotAdmitted,
+    /// The leader refused the whole proposal, because the group and the sender disagree about a namespace.
+    /// The sender sends the commands again once the one that lags has caught up.
+    #[error("database {namespace} is being changed; retry")]
+    NamespaceMismatch {
+        /// The first namespace about which they disagree.
+        namespace: NamespaceId,
+        /// The epoch of the namespace's last change, as the group knows it.
+        changed_at: u64,
+    },
 }

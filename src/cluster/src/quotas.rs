@@ -39,17 +39,15 @@ impl Quotas {
             let groups: Vec<_> = self.storage.data_groups().collect();
             let used = self.requests.writer.admission.group_bytes.lock().clone();
             let quotas = shares.map(|shares| shares.local_quotas(&groups, used)).unwrap_or_default();
-            // A group without slots gets no quotas. If it kept its last ones, it would evict the keys of the
-            // next migration by settings that may have changed since.
-            for group in &groups {
-                if !quotas.iter().any(|(other, _)| other.id() == group.id()) {
-                    group.quotas().clear();
+            let enforcements = groups.iter().map(|group| {
+                // A group without slots has no share. Its last one would be wrong for the next migration.
+                let share =
+                    quotas.iter().find(|(other, _)| other.id() == group.id()).map(|(_, share)| *share);
+                async move {
+                    // Under constant writes a group never finishes evicting, and must not block the others.
+                    let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(share)).await;
+                    this.report_reads(group).await;
                 }
-            }
-            let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
-                // Under constant writes a group never finishes evicting, and must not block the others.
-                let _ = timeout(RECONCILE_INTERVAL, group.quotas().enforce(quotas)).await;
-                this.report_reads(&group).await;
             });
             let enforcements: Vec<_> = enforcements.collect();
             let round = async {

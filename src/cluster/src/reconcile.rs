@@ -14,7 +14,7 @@ use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
-use quorate_state::command::{AssignSlots, Command, SetTtlPolicies};
+use quorate_state::command::{AssignSlots, Command, SetNamespaces};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -65,12 +65,12 @@ impl Reconciler {
             self.addresses.learn_addresses(metadata);
             self.addresses.forget_removed(metadata);
             self.migration.initialize_new_groups(metadata).await;
+            self.set_namespaces(metadata).await;
             self.assign_slots(metadata).await;
             self.migration.correct_table(metadata).await;
             self.membership.correct_replicas(metadata).await;
             self.membership.remove_abandoned_learners(metadata).await;
             self.replica_gc.retire_removed(metadata).await;
-            self.set_ttl_policies(metadata).await;
         }
         if self.storage.cluster_id().is_some() {
             self.addresses.publish_own_address(metadata.as_deref()).await;
@@ -92,7 +92,12 @@ impl Reconciler {
     /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
     /// ownership, and the slot table follows.
     async fn assign_slots(&self, metadata: &ClusterMetadata) {
-        let outdated = |group: &Arc<Group>| group.leads() && group.map().read().owned().0 == 0;
+        let outdated = |group: &Arc<Group>| {
+            let leads = group.leads();
+            let map = group.map().read();
+            // A group must not serve keys before it knows their namespaces.
+            leads && map.owned().0 == 0 && map.namespaces().epochs.latest() > 0
+        };
         let groups = self.storage.data_groups().filter(outdated);
         join_all(groups.map(async |group| {
             let slots = metadata.table().slots_of(group.id());
@@ -104,16 +109,16 @@ impl Reconciler {
         .await;
     }
 
-    /// Replicates the namespaces' TTL policies to each group that this node leads.
-    async fn set_ttl_policies(&self, metadata: &ClusterMetadata) {
-        let policies = metadata.ttl_policies();
+    /// Gives the groups that this node leads the changes of namespaces that they have missed.
+    async fn set_namespaces(&self, metadata: &ClusterMetadata) {
+        let epoch = metadata.namespace_epochs.latest();
         let outdated =
-            |group: &Arc<Group>| group.leads() && *group.map().read().keyspace().ttl_policies() != policies;
+            |group: &Arc<Group>| group.leads() && group.map().read().namespaces().epochs.latest() < epoch;
         let groups = self.storage.data_groups().filter(outdated);
         join_all(groups.map(async |group| {
-            let set = Command::SetTtlPolicies(SetTtlPolicies { policies: policies.clone() });
+            let set = Command::SetNamespaces(SetNamespaces(Box::new(metadata.namespace_table())));
             let written = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
-            tracing::debug!(group = group.id(), ?written, "TTL policies set");
+            tracing::debug!(group = group.id(), ?written, "namespaces set");
         }))
         .await;
     }

@@ -15,10 +15,10 @@ use quorate_common::config::settings::Setting;
 use quorate_common::error::{Error, Result};
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_node::Node;
-use quorate_node::errors::{conflict, invalid_value};
-use quorate_node::limits::METADATA_APPLY_TIMEOUT;
+use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::meta_group::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
+use tokio::time::Instant;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, Resources};
@@ -133,8 +133,13 @@ impl Settings {
     ///
     /// # Errors
     /// Changes nothing if a setting needs a restart, a value is invalid, or a running node cannot honour it.
-    pub async fn change(&self, changes: &SettingChanges, tiny_memory: TinyMemory) -> Result<()> {
-        self.commit(self.validate(changes, tiny_memory).await?).await
+    pub async fn change(
+        &self,
+        changes: &SettingChanges,
+        tiny_memory: TinyMemory,
+        deadline: Instant,
+    ) -> Result<()> {
+        self.commit(self.validate(changes, tiny_memory).await?, deadline).await
     }
 
     /// Checks changes without making them, for a caller that has other changes to make first.
@@ -161,11 +166,12 @@ impl Settings {
         Ok(ValidatedChanges(validated))
     }
 
-    /// Makes validated changes atomically, and returns once they are in effect on this node.
+    /// Makes validated changes atomically, and returns once they are in effect on this node. The settings of the
+    /// namespace `default` are then in effect in every group too.
     ///
     /// # Errors
-    /// If the meta group cannot record the changes, possibly with an unknown outcome.
-    pub async fn commit(&self, validated: ValidatedChanges) -> Result<()> {
+    /// If the meta group cannot record the changes or a group lacks them, possibly with an unknown outcome.
+    pub async fn commit(&self, validated: ValidatedChanges, deadline: Instant) -> Result<()> {
         let store = self.node.metadata_store();
         let changes_anything = |metadata: &mut ClusterMetadata| {
             let before = metadata.clone();
@@ -175,11 +181,10 @@ impl Settings {
             *metadata != before
         };
         store.update(|metadata| Ok(MetadataChange::write_if(changes_anything(metadata), ()))).await?;
-        let is_applied = |local: &Option<Arc<ClusterMetadata>>| {
-            local.as_ref().is_some_and(|local| !changes_anything(&mut ClusterMetadata::clone(local)))
-        };
-        // A timeout is harmless: the local replica lags, or the settings have already changed again.
-        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, store.subscribe().wait_for(is_applied)).await;
+        if validated.0.iter().any(|change| matches!(change, Change::Eviction(_) | Change::Events(_))) {
+            return self.node.namespaces().complete_changes(deadline).await;
+        }
+        store.refresh().await.map_err(partly_applied)?;
         Ok(())
     }
 }

@@ -83,7 +83,7 @@ use crate::leadership::recovery::Recovery;
 
 pub use compaction::ReplicaSnapshots;
 pub use digests::ReplicaDigests;
-pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
+pub use eviction::{FrequencyChunk, HotKeys, MemoryShare, ReadReport};
 pub use key_stats::{KeyAccesses, KeyStats};
 pub use latch::{Contended, LatchTicket, ReplicaLatches};
 pub use leader_progress::watch_leader_progress;
@@ -93,10 +93,10 @@ pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, Members};
 pub use migration::{MigrationSource, ReleasedSlots};
 pub use open_replica::settings;
-pub use propose::{Batch, LatchId, ProposeError};
+pub use propose::{Batch, LatchId, ProposeError, UsedNamespaces};
 pub use quotas::ReplicaQuotas;
 pub use read::follower::{ReadIndex, ReadIndexRequest};
-pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult};
+pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult, ReadEpochs};
 pub use read::{Follower, LeadershipProof, ReadIndexError, Reads};
 pub use replication::network::AppendTimes;
 #[cfg(feature = "simulation")]

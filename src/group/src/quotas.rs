@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_state::command::decode_commands;
 use tokio::time::Instant;
 
-use crate::eviction::{FrequencyChunk, GroupQuotas, HotKeys, ReadReport, SweepStep};
+use crate::eviction::{FrequencyChunk, HotKeys, MemoryShare, ReadReport, SweepStep};
 use crate::leadership::Leadership;
 use crate::propose::{Batch, Batcher};
 
@@ -22,10 +22,10 @@ impl ReplicaQuotas {
         Self { leadership, batcher, growth_base: AtomicU64::new(0) }
     }
 
-    /// Sets the group's quotas, and evicts keys until they are met, even if there are no writes.
-    pub async fn enforce(&self, quotas: GroupQuotas) {
+    /// Sets the group's share of memory, and evicts keys until all quotas are met, even if there are no writes.
+    pub async fn enforce(&self, share: Option<MemoryShare>) {
         let evictor = &self.leadership.applied.evictor;
-        evictor.set_quotas(quotas, &self.leadership.map.read());
+        evictor.set_share(share, &self.leadership.map.read());
         let evicted = || self.leadership.map.read().stats().evicted_total;
         let mut before = None;
         // A group that has nothing to evict must not append entries, or its log would grow while it is idle.
@@ -49,13 +49,24 @@ impl ReplicaQuotas {
     pub async fn evict_idle(&self) -> ReadReport {
         let evictor = &self.leadership.applied.evictor;
         let leads = self.leadership.leads();
-        let evict = evictor.evict_idle(&self.leadership.map.read(), self.leadership.now_ms(), leads);
-        if let Some(evict) = evict {
+        if let Some(eviction) = self.idle_eviction(leads) {
             // If that fails, the keys are found again.
-            let _ = self.batcher.propose(Batch::new(&[evict])).await;
+            let _ = self.batcher.propose(eviction).await;
         }
         let report = evictor.idle.take_report();
         if leads { ReadReport::new() } else { report }
+    }
+
+    /// Returns the eviction of some idle keys. It is refused if their idle timeout changes first.
+    fn idle_eviction(&self, leads: bool) -> Option<Batch> {
+        let evictor = &self.leadership.applied.evictor;
+        let map = self.leadership.map.read();
+        let mut batch = Batch::new(&[evictor.evict_idle(&map, self.leadership.now_ms(), leads)?]);
+        for namespace in evictor.idle_timeouts(&map).into_keys() {
+            batch.namespaces.add(namespace);
+        }
+        batch.namespaces.set_epochs(&map.namespaces().epochs);
+        Some(batch)
     }
 
     /// Frees the memory of invalidated keys while this replica is the leader, using at most half of the time.
@@ -103,12 +114,7 @@ impl ReplicaQuotas {
         )
     }
 
-    /// Forgets the quotas. Like a new replica, this one evicts nothing until it receives others.
-    pub fn clear(&self) {
-        self.leadership.applied.evictor.clear_quotas(&self.leadership.map.read());
-    }
-
-    /// Returns whether the replica has received its group's quotas.
+    /// Returns whether the replica has received its group's share of memory.
     pub fn are_known(&self) -> bool {
         self.leadership.applied.evictor.has_quotas()
     }

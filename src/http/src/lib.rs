@@ -25,6 +25,7 @@ pub mod limits;
 mod listener;
 mod metrics;
 mod middleware;
+mod name_resolution;
 mod openapi;
 mod problem;
 mod query_string;
@@ -49,6 +50,7 @@ use crate::handlers::{
     backup, batch, cluster, groups, health, invalidate, key_stats, kv, locks, logs, mirror, namespaces,
     operations, raw, redis, tokens, txn, watch,
 };
+use crate::name_resolution::Namespaced;
 use crate::problem::ApiError;
 
 pub use listener::{ServedRoutes, serve, serve_with_grace_period};
@@ -87,26 +89,34 @@ fn router(app: AppState) -> Router {
 }
 
 fn routes() -> Router<AppState> {
-    let entry = || get(kv::get).put(kv::put).patch(kv::patch).delete(kv::delete);
-    let bytes = || get(raw::get).put(raw::put).delete(kv::delete);
+    let entry = || {
+        get(Namespaced(kv::get))
+            .put(Namespaced(kv::put))
+            .patch(Namespaced(kv::patch))
+            .delete(Namespaced(kv::delete))
+    };
+    let bytes = || get(Namespaced(raw::get)).put(Namespaced(raw::put)).delete(Namespaced(kv::delete));
     Routes::default()
-        .route("/v1/kv/{ns}", get(kv::scan))
+        .route("/v1/kv/{ns}", get(Namespaced(kv::scan)))
         .route("/v1/kv/{ns}/", entry().layer(map_response(key_path::vary_by_key)))
         .route("/v1/kv/{ns}/{*key}", entry())
         .route("/v1/raw/{ns}/", bytes().layer(map_response(key_path::vary_by_key)))
         .route("/v1/raw/{ns}/{*key}", bytes())
-        .route("/v1/watch/{ns}", get(watch::watch))
-        .route("/v1/mirror/{ns}", get(mirror::show).post(mirror::merge))
-        .route("/v1/mirror/{ns}/states", post(mirror::states))
+        .route("/v1/watch/{ns}", get(Namespaced(watch::watch)))
+        .route("/v1/mirror/{ns}", get(Namespaced(mirror::show)).post(Namespaced(mirror::merge)))
+        .route("/v1/mirror/{ns}/states", post(Namespaced(mirror::states)))
         .route("/v1/backup", post(backup::backup))
         .route("/v1/backup/schedule", get(backup::show).put(backup::set).delete(backup::delete))
-        .route("/v1/import/{ns}", post(backup::import))
-        .route("/v1/import/{ns}/chunks", post(backup::import_chunk))
-        .route("/v1/import/{ns}/functions", post(backup::import_functions))
-        .route("/v1/locks/{ns}/{name}", get(locks::get).put(locks::put).delete(locks::delete))
-        .route("/v1/invalidate", post(invalidate::post))
+        .route("/v1/import/{ns}", post(Namespaced(backup::import)))
+        .route("/v1/import/{ns}/chunks", post(Namespaced(backup::import_chunk)))
+        .route("/v1/import/{ns}/functions", post(Namespaced(backup::import_functions)))
+        .route(
+            "/v1/locks/{ns}/{name}",
+            get(Namespaced(locks::get)).put(Namespaced(locks::put)).delete(Namespaced(locks::delete)),
+        )
+        .route("/v1/invalidate", post(Namespaced(invalidate::post)))
         .route("/v1/batch", post(batch::batch))
-        .route("/v1/txn", post(txn::txn))
+        .route("/v1/txn", post(Namespaced(txn::txn)))
         .route("/v1/redis", post(redis::single))
         .route("/v1/redis/pipeline", post(redis::pipeline))
         .route("/v1/redis/multi-exec", post(redis::transaction))

@@ -5,6 +5,7 @@ use std::fmt;
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -23,8 +24,15 @@ use crate::problem::bad_request;
 const DETAIL_CHARS_MAX: usize = 200;
 
 /// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large
-/// body extends the deadline.
-pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
+/// body extends the deadline. Afterwards the body shares the result, so a handler that is repeated can read
+/// it again.
+pub(crate) async fn read(body: &mut Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
+    let bytes = receive(body, bytes_max, deadline).await?;
+    *body = Body::from(bytes.clone());
+    Ok(bytes)
+}
+
+async fn receive(body: &mut Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     let mut deadline = Deadline::new(deadline);
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
@@ -52,7 +60,7 @@ pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) ->
 
 pub(crate) async fn read_json(
     headers: &HeaderMap,
-    body: Body,
+    body: &mut Body,
     bytes_max: usize,
     deadline: Instant,
 ) -> Result<Bytes> {
@@ -90,7 +98,16 @@ pub(crate) async fn read_object<T: DeserializeOwned>(
     request: Request,
     deadline: Instant,
 ) -> Result<T> {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
+    read_object_of(app, &parts, &mut body, deadline).await
+}
+
+pub(crate) async fn read_object_of<T: DeserializeOwned>(
+    app: &AppState,
+    parts: &Parts,
+    body: &mut Body,
+    deadline: Instant,
+) -> Result<T> {
     let text = read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     object(&text)
 }
@@ -192,21 +209,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_up_to_the_limit_is_read() {
-        assert_eq!(read(Body::from("abcd"), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
-        assert_eq!(read(chunked(&["ab", "cd"]), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(&mut Body::from("abcd"), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(&mut chunked(&["ab", "cd"]), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
     }
 
     #[tokio::test]
     async fn oversized_body_is_rejected_with_or_without_content_length() {
-        for body in [Body::from("abcde"), chunked(&["ab", "cd", "e"])] {
-            assert_eq!(read(body, 4, far_deadline()).await.unwrap_err().kind, ErrorKind::TooLarge);
+        for mut body in [Body::from("abcde"), chunked(&["ab", "cd", "e"])] {
+            assert_eq!(read(&mut body, 4, far_deadline()).await.unwrap_err().kind, ErrorKind::TooLarge);
         }
     }
 
     #[tokio::test]
     async fn stalled_body_times_out() {
-        let silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
-        assert_eq!(read(silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
+        let mut silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
+        assert_eq!(read(&mut silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
     }
 
     #[test]

@@ -52,6 +52,12 @@ pub(crate) struct SentCounts {
     /// Invalid keys that were skipped.
     #[serde(default)]
     pub(crate) skipped: u64,
+    /// Distributed locks, which a restore leaves out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) locks: Option<u64>,
+    /// Keys of a backup that are not in the selected namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unselected: Option<u64>,
     /// Keys that an exact restore deleted. They do not count as written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleted: Option<u64>,

@@ -123,7 +123,7 @@ pub(crate) fn print_result(
     started: Instant,
 ) -> Result<(), Failure> {
     let mut result = json!(counts);
-    let SentCounts { written, existing, expired, skipped, deleted } = counts;
+    let SentCounts { written, existing, expired, skipped, locks, unselected, deleted } = counts;
     let mut text = if is_dry_run {
         result["dry_run"] = true.into();
         format!("dry run: {} would be written", plural(written, "key"))
@@ -133,9 +133,13 @@ pub(crate) fn print_result(
     if let Some(deleted) = deleted {
         text += &format!(", {deleted} deleted");
     }
-    for (count, label) in
-        [(existing, "already existed"), (expired, "had expired"), (skipped, "skipped as invalid")]
-    {
+    for (count, label) in [
+        (existing, "already existed"),
+        (expired, "had expired"),
+        (skipped, "skipped as invalid"),
+        (locks.unwrap_or(0), "skipped as locks"),
+        (unselected.unwrap_or(0), "in other namespaces"),
+    ] {
         if count > 0 {
             text += &format!(", {count} {label}");
         }

@@ -12,7 +12,7 @@ use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::{Config, Consistency};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
@@ -102,15 +102,13 @@ impl Node {
         if self.inner.security.clients().is_some() { "https" } else { "http" }
     }
 
-    /// Resolves a namespace name to its id.
+    /// Resolves a namespace name to its id. A request that uses the id must run in a
+    /// [`NameResolution`](crate::NameResolution), because the name may belong to another namespace by now.
     ///
     /// # Errors
     /// `unknown-namespace`, or `not-ready` if the node is not in a cluster.
     pub fn namespace(&self, name: &str) -> Result<NamespaceId> {
-        let metadata = self.inner.requests.router.require_metadata()?;
-        metadata.namespace(name).ok_or_else(|| {
-            Error::not_applied(ErrorKind::UnknownNamespace, format!("no namespace {name:?} in this cluster"))
-        })
+        self.inner.requests.router.namespace(name)
     }
 
     /// Returns the group that owns a key according to the local slot table.

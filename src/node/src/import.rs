@@ -13,11 +13,11 @@ use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};
 use quorate_state::map::{CopiedKey, Position, ValuePart};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::errors::contention_timeout;
 use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
-use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
+use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::requests::Requests;
 use crate::routing::{moving, should_reroute};
 use crate::writes::staging::rejected;
@@ -64,7 +64,7 @@ impl Requests {
                 }
             }
             if !left.is_empty() {
-                sleep(ROUTE_PAUSE).await;
+                self.router.await_table().await;
             }
         }
         Ok(counts)

@@ -9,6 +9,12 @@ pub use quorate_group::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 
 /// How long a settings change waits to take effect on the node that made it.
 pub const METADATA_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a peer may take to send its copy of the cluster metadata, before another one is queried.
+pub(crate) const METADATA_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a forbidden request waits to learn whether its namespace has a new number, which it may use.
+pub(crate) const FORBIDDEN_RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of named namespaces created over the lifetime of a cluster.
 pub const NAMESPACES_MAX: usize = 10_000;
 /// Longest name of a namespace, in bytes.

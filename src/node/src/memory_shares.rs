@@ -8,14 +8,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::resource_plan::log_cache_bytes;
-use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
-use quorate_group::{Group, GroupNamespaceQuota, GroupQuotas};
+use quorate_group::{Group, MemoryShare};
 
 use crate::limits::SHARE_TOLERANCE_DIVISOR;
-use crate::metadata::{ClusterMetadata, STAMPS};
+use crate::metadata::ClusterMetadata;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
@@ -54,7 +52,7 @@ impl<'a> MemoryShares<'a> {
         &self,
         groups: &[Arc<Group>],
         mut used: BTreeMap<GroupId, u64>,
-    ) -> Vec<(Arc<Group>, GroupQuotas)> {
+    ) -> Vec<(Arc<Group>, MemoryShare)> {
         used.extend(groups.iter().map(|group| (group.id(), group.quotas().memory_bytes())));
         let mut all: Vec<_> =
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
@@ -78,45 +76,11 @@ impl<'a> MemoryShares<'a> {
     }
 
     /// Returns a group's quotas, or `None` if it has no slots or the limits of its nodes are unknown.
-    fn quotas_of(&self, group: GroupId) -> Option<GroupQuotas> {
+    fn quotas_of(&self, group: GroupId) -> Option<MemoryShare> {
         let slots = *self.slots.get(&group)?;
         let nodes = self.metadata.groups.get(&group)?.iter().filter_map(|node| self.nodes.get(node));
         let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
-        let own = |(&id, settings): (&NamespaceId, &NamespaceSettings)| {
-            (
-                id,
-                GroupNamespaceQuota {
-                    eviction: self.metadata.eviction_of(id),
-                    bytes_max: settings.memory_max_bytes.unwrap_or(u64::MAX),
-                    keys_max: settings.keys_max.unwrap_or(u64::MAX),
-                    idle_ms: settings.idle_ttl_ms,
-                    is_sync: self.metadata.replication_of(id) == ReplicationMode::Sync,
-                },
-            )
-        };
-        let namespaces = self.metadata.settings.iter().map(own).collect();
-        Some(GroupQuotas {
-            slots,
-            bytes_max,
-            eviction: self.metadata.eviction_of(DEFAULT_NAMESPACE),
-            namespaces,
-            stamp_owners: self.stamp_owners(),
-        })
-    }
-
-    /// Returns the namespaces of mirror stamps that count towards the quota of their keys' namespace. An
-    /// operator can exempt one by giving it a quota of its own.
-    fn stamp_owners(&self) -> BTreeMap<NamespaceId, NamespaceId> {
-        let has_quota =
-            |id| self.metadata.settings.get(&id).is_some_and(|own| own.memory_max_bytes.is_some());
-        let mut owners = BTreeMap::new();
-        for (name, &stamps) in &self.metadata.namespaces {
-            let owner = name.strip_suffix(STAMPS).and_then(|owner| self.metadata.namespace(owner));
-            owners.extend(
-                owner.filter(|&owner| has_quota(owner) && !has_quota(stamps)).map(|owner| (stamps, owner)),
-            );
-        }
-        owners
+        Some(MemoryShare { slots, bytes_max })
     }
 }
 
@@ -160,32 +124,19 @@ fn share(max: u64, part: u64, of: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::namespace::EvictionPolicy;
-
     use super::*;
     use crate::metadata::testing::bootstrap;
 
     #[test]
     fn group_quota_is_its_share_of_the_smallest_node() {
-        let mut metadata = bootstrap(4, 4).initial_metadata();
-        let own = NamespaceSettings { keys_max: Some(1000), ..Default::default() };
-        metadata.settings.insert(7, own);
+        let metadata = bootstrap(4, 4).initial_metadata();
         let memory_max = BTreeMap::from([(1, 4 << 30), (2, 8 << 30), (3, 8 << 30), (4, 8 << 30)]);
         let shares = MemoryShares::of(&metadata, &memory_max);
         // Each node holds three of the four groups. Group 2 is on the nodes 2, 3 and 4.
         let bytes_max = |group| shares.quotas_of(group).unwrap().bytes_max;
         let third = |memory_max: u64| keys_bytes_max(memory_max) / 3;
         assert_eq!((bytes_max(1), bytes_max(2)), (third(4 << 30), third(8 << 30)));
-        let quotas = shares.quotas_of(1).unwrap();
-        assert_eq!(quotas.eviction, EvictionPolicy::VolatileS3Fifo);
-        let expected = GroupNamespaceQuota {
-            eviction: EvictionPolicy::VolatileS3Fifo,
-            bytes_max: u64::MAX,
-            keys_max: 1000,
-            idle_ms: None,
-            is_sync: true,
-        };
-        assert_eq!((quotas.slots, quotas.namespaces[&7]), (4096, expected));
+        assert_eq!(shares.quotas_of(1).unwrap().slots, 4096);
         assert_eq!(shares.quotas_of(9), None);
     }
 
@@ -210,13 +161,5 @@ mod tests {
             [quota([9, 0, 0, 0]), quota([9, 10, 20, 30]), quota([9, 0, 1 << 30, 0])],
             [lent, lent - 50, 0]
         );
-    }
-
-    #[test]
-    fn metadata_without_settings_disables_eviction() {
-        let mut metadata = bootstrap(1, 1).initial_metadata();
-        metadata.settings.clear();
-        let shares = MemoryShares::of(&metadata, &BTreeMap::from([(1, 1 << 30)]));
-        assert_eq!(shares.quotas_of(1).unwrap().eviction, EvictionPolicy::None);
     }
 }

@@ -24,6 +24,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, 
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::MIRROR_STAMPS;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};
@@ -33,7 +34,6 @@ use crate::errors::{invalid_value, partly_applied};
 use crate::limits::{
     MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
 };
-use crate::metadata::STAMPS;
 use crate::{Node, Read, ReadOk};
 
 /// The namespace in which mirrors store their cursors.
@@ -344,7 +344,7 @@ impl Mirror<'_> {
     /// Returns the ids of a namespace and of the namespace of its stamps, which is created if necessary.
     async fn namespace_ids(&self, namespace: &str) -> Result<MirrorNamespaces> {
         let own = self.node.namespace(namespace)?;
-        let stamps = self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?;
+        let stamps = self.ensure_namespace(&format!("{namespace}{MIRROR_STAMPS}")).await?;
         Ok(MirrorNamespaces { own, stamps })
     }
 
@@ -352,8 +352,7 @@ impl Mirror<'_> {
         if let Ok(id) = self.node.namespace(name) {
             return Ok(id);
         }
-        self.node.namespaces().change(name, |_| {}).await?;
-        self.node.namespace(name)
+        Ok(self.node.namespaces().change(name, |_| {}).await?.db)
     }
 
     fn own_cluster(&self) -> Result<Bytes> {

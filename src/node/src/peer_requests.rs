@@ -44,6 +44,9 @@ impl Node {
             }
             rpc::JOIN_ROUND => self.inner.requests.coordinator.serve_forwarded(body, responder)?,
             rpc::SCREEN => responder.send(self.inner.requests.coordinator.serve_screen(body)?),
+            rpc::METADATA => {
+                responder.send(self.inner.metadata_store.serve_copy(wire::decode(body, Decoder::value)?));
+            }
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (id, request) = wire::decode(body, Decoder::value)?;

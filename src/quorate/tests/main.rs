@@ -16,6 +16,7 @@ mod log_filter;
 mod memory_release;
 mod metrics_and_alerts;
 mod mirror;
+mod old_metadata;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod read_through;

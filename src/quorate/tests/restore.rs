@@ -77,7 +77,7 @@ async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
     call_all(&mut redis, &["select 2", "set unnamed 1", "select 3", "set job 1"]).await;
 
     let result = text(&cluster, &["backup", "restore", location, "--exact", "--yes"], b"");
-    assert!(result.starts_with("0 keys written, 1 deleted, in"), "{result}");
+    assert!(result.starts_with("0 keys written, 1 deleted, 2 skipped as locks, in"), "{result}");
     for (command, expected) in [
         ("exists job", ":1"),
         ("select 0", "+OK"),

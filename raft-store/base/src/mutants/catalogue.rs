@@ -193,6 +193,8 @@ catalogue! {
         "a group that has lost its quorum is recovered from its least advanced surviving replica",
     79 AcceptLostNode "accept-lost-node"
         "a recovered cluster accepts the connections of a node that was declared lost",
+    80 AcceptOldNamespace "accept-old-namespace"
+        "a group serves a request that was resolved with an older identity of its namespace",
 }
 
 impl Mutant {
@@ -233,6 +235,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=77));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=Mutant::ALL.len() as u8));
     }
 }

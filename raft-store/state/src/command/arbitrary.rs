@@ -8,7 +8,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
 use crate::map::{
-    CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, Revision, SlotSet, TtlPolicy, ValuePart,
+    CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, NamespaceTable, Position, Revision, SlotSet, TtlPolicy,
+    ValuePart,
 };
 
 /// Returns a proptest configuration with a quarter of `full` cases, or with all of them if `FULL_TESTS` is
@@ -111,16 +112,22 @@ fn expiry() -> impl Strategy<Value = Expiry> {
     ]
 }
 
-/// Returns a command that sets TTL policies, often to an empty table.
-pub(crate) fn set_ttl_policies() -> impl Strategy<Value = Command> {
+/// Returns a command that sets TTL policies, often to none, and may delete a namespace.
+pub(crate) fn set_namespaces() -> impl Strategy<Value = Command> {
     let policy = (option::of(ttl_ms()), option::of(ttl_ms()), 0..=JITTER_PERCENT_MAX);
     let policy = policy.prop_map(|(default_ms, max_ms, jitter_percent)| TtlPolicy {
         default_ms,
         max_ms,
         jitter_percent,
     });
-    prop::collection::btree_map(prop::sample::select(vec![0, 7]), policy, 0..3)
-        .prop_map(|lifetimes| Command::SetTtlPolicies(SetTtlPolicies { policies: lifetimes }))
+    let policies = prop::collection::btree_map(prop::sample::select(vec![0, 7]), policy, 0..3);
+    (policies, prop::collection::vec(any::<bool>(), 0..6)).prop_map(|(ttl_policies, deletions)| {
+        let mut table = NamespaceTable { ttl_policies, ..NamespaceTable::default() };
+        for is_deletion in deletions {
+            if is_deletion { table.epochs.record_deletion(7) } else { table.epochs.record_change(7) }
+        }
+        Command::SetNamespaces(SetNamespaces(Box::new(table)))
+    })
 }
 
 fn slots() -> impl Strategy<Value = SlotSet> {
@@ -147,7 +154,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         4 => commit_step(),
         3 => slot_migration_step(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
-        1 => set_ttl_policies(),
+        1 => set_namespaces(),
         1 => prop::sample::select(vec![Command::SkipVersions(SkipVersions), Command::Verify(super::Verify { id: 7 })]),
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
@@ -196,7 +203,7 @@ fn slot_migration_step() -> impl Strategy<Value = Command> {
         2 => (id(), few()).prop_map(|(id, slots)| Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots })),
         2 => (id(), keys(), 0..90u64, few()).prop_map(|(id, keys, version, slots): (_, _, _, SlotSet)| {
             let removed = slots.iter().map(|slot| (slot, version / 2)).collect();
-            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, removed, keys })
+            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, namespace_epoch: 0, removed, keys })
         }),
     ]
 }

@@ -1,5 +1,5 @@
 //! The commands that change TTLs: `expire` and `expire-at` (like Redis's `PEXPIRE` and `PEXPIREAT`), `touch`
-//! and `persist` for one key, and `set-ttl-policies` for namespaces.
+//! and `persist`.
 //!
 //! Changing a key's deadline preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different deadlines.
@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Expiry, Rejection, ReplicatedCommand, Reply};
-use crate::map::{KeyLocation, TtlMap, TtlPolicies};
+use crate::map::{KeyLocation, TtlMap};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
 /// expires at once. The command may be rejected with [`Rejection::Missing`] or
@@ -152,24 +152,5 @@ impl ReplicatedCommand for Touch {
         let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
         let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
         map.set_deadline(at, current, deadline).map(Reply::Written)
-    }
-}
-
-/// Replace the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
-/// written.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetTtlPolicies {
-    /// The policies of the namespaces that have one.
-    pub policies: TtlPolicies,
-}
-
-impl ReplicatedCommand for SetTtlPolicies {
-    const TAG: u8 = 25;
-    const NAME: &str = "set-ttl-policies";
-    const KEYED: bool = false;
-
-    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.keyspace.set_ttl_policies(self.policies.clone());
-        Ok(Reply::Done)
     }
 }

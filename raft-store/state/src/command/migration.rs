@@ -96,6 +96,9 @@ pub struct AcquireSlots {
     pub slots: SlotSet,
     /// The source group's version. All later changes in the destination group get higher versions.
     pub version: u64,
+    /// The source group's namespace epoch. The command is rejected with [`Rejection::Aborted`] if this group
+    /// has another, because the slots would return to older settings, or miss a deletion.
+    pub namespace_epoch: u64,
     /// The tombstone versions: for each slot with removed keys, the highest version among them.
     pub removed: Vec<(Slot, u64)>,
     /// The keys that have changed since they were copied.
@@ -126,6 +129,7 @@ impl ReplicatedCommand for AcquireSlots {
 impl CommandCodec for AcquireSlots {
     fn put(&self, out: &mut Vec<u8>) {
         put_value(out, &(self.id, self.start_ms, self.from, &self.slots, self.version, &self.removed));
+        put_value(out, &self.namespace_epoch);
         put_copied_keys(out, &self.keys);
     }
 
@@ -135,7 +139,8 @@ impl CommandCodec for AcquireSlots {
         if removed.iter().any(|&(slot, _)| slot >= SLOTS) {
             return Err(DecodeError::Invalid("slot"));
         }
-        Ok(Self { id, start_ms, from, slots, version, removed, keys: copied_keys(input)? })
+        let namespace_epoch = input.value()?;
+        Ok(Self { id, start_ms, from, slots, version, namespace_epoch, removed, keys: copied_keys(input)? })
     }
 }
 

@@ -34,6 +34,7 @@ mod lock;
 mod migration;
 mod move_element;
 mod move_member;
+mod namespaces;
 mod next_version;
 mod notify;
 mod proposal;
@@ -69,7 +70,7 @@ pub use delegated::{Delegated, DelegatedResult};
 pub use delete::{Delete, Evict, Flush, Victim};
 pub use dispatch::Access;
 use dispatch::{CommandCodec, ReplicatedCommand, commands};
-pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, SetTtlPolicies, Touch};
+pub use expire::{Expire, ExpireAt, ExpireCondition, Persist, Touch};
 pub use expiry_option::Expiry;
 pub(crate) use fill::fill_token;
 pub use fill::{Fill, RenewFillLease};
@@ -83,6 +84,7 @@ pub use lock::{AcquireLock, LockValue, ReleaseLock};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
+pub use namespaces::SetNamespaces;
 pub use next_version::NextVersion;
 pub use notify::Notify;
 pub use proposal::{ProposalId, ProposalTag, Recover, Sender, TaggedProposal};
@@ -176,8 +178,8 @@ commands! {
     Notify,
     /// Evict keys to free memory.
     Evict,
-    /// Set the TTL policies of namespaces.
-    SetTtlPolicies,
+    /// Replace the namespaces and their settings.
+    SetNamespaces,
     /// Execute a hash, list, set, sorted set or stream command.
     OnCollection,
     /// Move an element from one collection to another.

@@ -12,7 +12,7 @@ use super::{Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedComm
 use crate::map::{KeyLocation, TtlMap};
 
 /// The bits of the flags of an encoded [`Txn`].
-const IS_MEASURED: u8 = 1;
+const IS_DRY_RUN: u8 = 1;
 const ALLOWS_OOM: u8 = 2;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
@@ -22,6 +22,7 @@ const ALLOWS_OOM: u8 = 2;
 /// - The group does not own the slot of some key ([`Rejection::NotOwner`]).
 /// - A watched key does not meet its condition ([`Rejection::VersionMismatch`] with the version of the first
 ///   such key).
+/// - The settings of a namespace have changed since the dry run ([`Rejection::VersionMismatch`]).
 /// - A staged value that a command writes is incomplete or gone ([`Rejection::Aborted`]).
 /// - The commands could do too much work ([`Rejection::TooCostly`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,9 +31,10 @@ pub struct Txn {
     pub watched: Vec<(Key, Condition)>,
     /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
-    /// Whether the commands commit a [dry run](crate::map::DryRun), which has measured their work on the
-    /// watched versions and kept it within the budget. The estimate is then not checked.
-    pub is_measured: bool,
+    /// Set if the commands commit a [dry run](crate::map::DryRun): the namespace epoch whose TTL policies it
+    /// has applied. A dry run has measured its work on the watched versions and kept it within the budget, so
+    /// the estimate is not checked.
+    pub dry_run_epoch: Option<u64>,
     /// Whether leaders may accept the transaction from their reserve if memory is full, as for a script with
     /// the flag `allow-oom`. It has no effect when the transaction is applied.
     pub allows_oom: bool,
@@ -44,7 +46,7 @@ pub struct Txn {
 impl Txn {
     /// Creates a transaction whose work has not been measured.
     pub fn new(watched: Vec<(Key, Condition)>, commands: Vec<Command>) -> Self {
-        Self { watched, commands, is_measured: false, allows_oom: false, unlocks: None }
+        Self { watched, commands, dry_run_epoch: None, allows_oom: false, unlocks: None }
     }
 
     /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large
@@ -70,8 +72,11 @@ impl Txn {
         self.watched
             .iter()
             .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
-        if self.is_measured {
-            return Ok(());
+        if let Some(epoch) = self.dry_run_epoch {
+            let epochs = &map.namespaces().epochs;
+            let is_outdated = epoch < epochs.latest()
+                && self.all_keys().any(|key| epoch < epochs.changed_at(key.namespace()));
+            return if is_outdated { Err(Rejection::VersionMismatch { current: None }) } else { Ok(()) };
         }
         TxnWork::of(self.commands.iter(), |key| map.scan_bytes(key)).check()
     }
@@ -109,25 +114,29 @@ impl ReplicatedCommand for Txn {
 impl CommandCodec for Txn {
     fn put(&self, out: &mut Vec<u8>) {
         let mut flags = 0;
-        if self.is_measured {
-            flags |= IS_MEASURED;
+        if self.dry_run_epoch.is_some() {
+            flags |= IS_DRY_RUN;
         }
         if self.allows_oom {
             flags |= ALLOWS_OOM;
         }
         put_value(out, &(&self.watched, flags, self.unlocks));
+        if let Some(epoch) = self.dry_run_epoch {
+            put_value(out, &epoch);
+        }
         Command::put_nested(out, &self.commands);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let (watched, flags, unlocks): (_, u8, _) = input.value()?;
-        if flags & !(IS_MEASURED | ALLOWS_OOM) != 0 {
+        if flags & !(IS_DRY_RUN | ALLOWS_OOM) != 0 {
             return Err(DecodeError::Unknown { what: "transaction flags", value: flags.into() });
         }
+        let dry_run_epoch = if flags & IS_DRY_RUN != 0 { Some(input.value()?) } else { None };
         Ok(Self {
             watched,
             commands: Command::read_nested(input)?,
-            is_measured: flags & IS_MEASURED != 0,
+            dry_run_epoch,
             allows_oom: flags & ALLOWS_OOM != 0,
             unlocks,
         })
@@ -140,9 +149,9 @@ mod tests {
 
     #[test]
     fn flags_survive_encoding() {
-        for is_measured in [false, true] {
+        for dry_run_epoch in [None, Some(300)] {
             for allows_oom in [false, true] {
-                let txn = Txn { is_measured, allows_oom, ..Txn::new(Vec::new(), Vec::new()) };
+                let txn = Txn { dry_run_epoch, allows_oom, ..Txn::new(Vec::new(), Vec::new()) };
                 let mut bytes = Vec::new();
                 txn.put(&mut bytes);
                 assert_eq!(Txn::read(&mut Decoder::new(bytes.into())).unwrap(), txn);

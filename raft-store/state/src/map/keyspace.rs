@@ -20,8 +20,8 @@ use super::leaf::{EntrySummary, NewEntry};
 use super::record::{INLINE_VALUE_BYTES_MAX, LargeValue, put_head};
 use super::{
     ChangeFeed, ChangeKind, ChangeRecord, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord,
-    KeyLocation, Record, RecordValue, RemovalCause, Revision, SlotSet, SlotTable, Slots, SlotsBuilder, Stamp,
-    TtlPolicies, Usage, usage,
+    KeyLocation, NamespaceTable, Record, RecordValue, RemovalCause, Revision, SlotSet, SlotTable, Slots,
+    SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
 };
 use crate::collection::Collection;
 use crate::command::Content;
@@ -87,7 +87,7 @@ pub(crate) struct MapHeader {
     /// Epoch of the last slot assignment; 0 before the first.
     pub(crate) epoch: u64,
     pub(crate) owned: SlotSet,
-    pub(crate) ttl_policies: TtlPolicies,
+    pub(crate) namespaces: Arc<NamespaceTable>,
 }
 
 impl MapHeader {
@@ -230,7 +230,7 @@ impl Keyspace {
 
     /// Returns the current TTL policies.
     pub fn ttl_policies(&self) -> &TtlPolicies {
-        &self.header.ttl_policies
+        &self.header.namespaces.ttl_policies
     }
 
     /// Returns the usage of all namespaces combined.
@@ -296,8 +296,8 @@ impl Keyspace {
     }
 
     /// Sets the TTL policies. Existing keys keep their deadlines until they are next written.
-    pub(crate) fn set_ttl_policies(&mut self, ttl_policies: TtlPolicies) {
-        self.header.ttl_policies = ttl_policies;
+    pub(crate) fn set_namespaces(&mut self, table: NamespaceTable) {
+        self.header.namespaces = Arc::new(table);
     }
 
     /// Makes the group own exactly `slots`, and drops the entries of the `lost` slots (see

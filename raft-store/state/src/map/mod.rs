@@ -6,7 +6,7 @@
 //! removed yet.
 //!
 //! ```text
-//! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, TTL policies
+//! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, namespaces
 //!         │            ├─ slots          slot ── table ── leaf ── page of packed records, large values
 //!         │            ├─ expiry index   (deadline, slot, hash) of every entry with a deadline
 //!         │            ├─ field index    (earliest field deadline, key) of every hash that has one
@@ -44,6 +44,7 @@ mod migration;
 mod model;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod namespaces;
 mod page;
 mod read_result;
 mod record;
@@ -84,6 +85,7 @@ pub(crate) use migration::source::release_slots;
 pub use migration::source::{DirtyKeys, StoredEntries};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
+pub use namespaces::{NamespaceEpochs, NamespaceTable, client_namespace};
 use quorate_base::key::Key;
 pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub(crate) use record::{Record, RecordValue, Stamp};

@@ -6,6 +6,8 @@
 //! large values   0 or more chunks those values, one after the other, in the chunk format
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
@@ -143,7 +145,7 @@ fn encode(
     }
     incoming.put(&mut out);
     put_varint(&mut out, head.evicted_total);
-    put_value(&mut out, &head.ttl_policies);
+    put_value(&mut out, &*head.namespaces);
     put_invalidated(&mut out, invalidations);
     put_value(&mut out, &(state_chunks, values));
     out
@@ -164,7 +166,7 @@ fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
     let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
     let incoming = IncomingMigration::read(&mut input)?;
     head.evicted_total = input.varint()?;
-    head.ttl_policies = input.value()?;
+    head.namespaces = Arc::new(input.value()?);
     let invalidations = invalidated(&mut input)?;
     let counts = input.value()?;
     input.finish()?;

@@ -23,6 +23,7 @@ pub(crate) struct CheckpointInfo {
     /// Every entry that becomes visible after the checkpoint has a higher version than this.
     pub(crate) version: u64,
     pub(crate) keys: u64,
+    pub(crate) namespace_epoch: u64,
 }
 
 /// The cursor of a page: its start position and the last slot to include. It must not be repeated, because it

@@ -32,7 +32,7 @@ use quorate_node::Node;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
 use quorate_node::meta_group::functions::Functions;
 use quorate_node::meta_group::store::MetadataStore;
-use quorate_node::metadata::random_id;
+use quorate_node::metadata::{ClusterMetadata, random_id};
 use quorate_node::reads::view_reader::{ViewReader, malformed_piece};
 use quorate_node::requests::Requests;
 use quorate_node::rpc::json;
@@ -62,6 +62,8 @@ const IDLE_ENTRIES_MAX: u64 = 2;
 /// A checkpoint of every group. Dropping it releases the checkpoints on all nodes.
 struct ClusterCheckpoint {
     backups: Arc<Backups>,
+    /// A version of the metadata that has the same namespaces as all the checkpoints.
+    metadata: Arc<ClusterMetadata>,
     groups: BTreeMap<GroupId, CheckpointInfo>,
     views: BTreeMap<GroupId, ViewReader>,
 }
@@ -139,6 +141,7 @@ impl Backups {
         let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
         let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
+        let metadata = &checkpoint.metadata;
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
         // The number of a deleted namespace may belong to another namespace in the cluster that restores
         // this.
@@ -202,14 +205,15 @@ impl Backups {
         }
     }
 
-    /// Returns `None` if a group has changed between the two steps, or slots were migrating.
+    /// Returns `None` if a group has changed between the two steps, slots were migrating, or a change of
+    /// a namespace had not reached every group.
     async fn try_checkpoint(
         self: &Arc<Self>,
         base_versions: &[SavedSlots],
         pause: Duration,
         deadline: Instant,
     ) -> Result<Option<ClusterCheckpoint>> {
-        let metadata = self.requests.router.require_metadata()?;
+        let metadata = self.metadata.refresh().await?;
         let ids: BTreeMap<GroupId, u64> =
             metadata.groups.keys().map(|&group| (group, FrozenViews::new_id())).collect();
         let mut paused = BTreeMap::new();
@@ -244,7 +248,12 @@ impl Backups {
         let have_committed = decisions.iter().all(|decision| *decision == Some(true));
         let Some(taken) = taken?.filter(|_| have_committed) else { return Ok(None) };
         let (groups, views) = taken.into_iter().unzip();
-        let checkpoint = ClusterCheckpoint { backups: self.clone(), groups, views };
+        let checkpoint = ClusterCheckpoint { backups: self.clone(), metadata, groups, views };
+        let disagreeing = checkpoint.groups_with_other_namespaces();
+        if !disagreeing.is_empty() {
+            self.requests.send_namespaces(&checkpoint.metadata, &disagreeing, deadline).await?;
+            return Ok(None);
+        }
         Ok(checkpoint.has_each_slot_once().then_some(checkpoint))
     }
 
@@ -299,7 +308,9 @@ impl Backups {
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
         // backed up.
-        if self.metadata.get().is_none_or(|metadata| metadata.defers_syncs()) {
+        let namespace_epoch = map.namespaces().epochs.latest();
+        let metadata = self.metadata.get().filter(|own| own.namespace_epochs.latest() == namespace_epoch);
+        if metadata.is_none_or(|metadata| metadata.defers_syncs()) {
             replica.reads().tick().await.map_err(|error| not_leader_error(group, error))?;
         }
         let view = CheckpointInfo {
@@ -307,6 +318,7 @@ impl Backups {
             slots: map.owned().1.spans(),
             version,
             keys: map.stats().keys,
+            namespace_epoch,
         };
         self.storage
             .views
@@ -353,6 +365,15 @@ impl ClusterCheckpoint {
         }
         spans.sort_by_key(|span| span.first);
         spans
+    }
+
+    fn groups_with_other_namespaces(&self) -> Vec<GroupId> {
+        let epoch = self.metadata.namespace_epochs.latest();
+        self.groups
+            .iter()
+            .filter(|(_, info)| info.namespace_epoch != epoch)
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     /// Returns whether every slot has exactly one owner. A migrating slot briefly has none.

@@ -37,7 +37,7 @@ impl Backups {
             let (taken_ms, result) = match self.take_backup(&schedule).await {
                 Ok(saved) => {
                     tracing::info!(name = saved.name, bytes = saved.bytes, keys = saved.keys, "backup taken");
-                    let deleted = self.delete_expired(&schedule).await;
+                    let deleted = self.delete_expired(&schedule.location).await;
                     (Some(started_ms), deleted.map_err(|error| format!("cannot delete old backups: {error}")))
                 }
                 Err(error) => (None, Err(error.to_string())),
@@ -82,7 +82,13 @@ impl Backups {
         save(&destination, Box::pin(frames)).await
     }
 
-    async fn delete_expired(&self, schedule: &BackupSchedule) -> BackupResult<()> {
+    async fn delete_expired(&self, location: &str) -> BackupResult<()> {
+        // The retention may have been extended while the backup ran, or without this node's knowledge.
+        let metadata =
+            self.metadata.refresh().await.map_err(|error| BackupStorageError::Cluster(error.detail))?;
+        let Some(schedule) = metadata.backups.as_ref().filter(|current| current.location == location) else {
+            return Ok(());
+        };
         let destination = BackupStorage::new(&schedule.location)?;
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
         let all = destination.list().await?;

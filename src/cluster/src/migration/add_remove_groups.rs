@@ -168,9 +168,15 @@ impl Migration {
     /// Initialises newly added groups. A group that has ever owned slots is never reinitialised.
     pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
         let alone = BTreeSet::from([self.storage.id]);
-        let new = metadata.groups.iter().filter(|(group, _)| !metadata.slot_epochs.contains_key(group));
-        for (&group, _) in new.filter(|(_, nodes)| **nodes == alone) {
+        let is_new = |metadata: &ClusterMetadata, group| {
+            !metadata.slot_epochs.contains_key(&group) && metadata.groups.get(&group) == Some(&alone)
+        };
+        for &group in metadata.groups.keys().filter(|group| is_new(metadata, **group)) {
             let initialized = async {
+                // After a restart, the local copy may be from before the group moved to other nodes.
+                if !is_new(&self.metadata.read_for_update().await?, group) {
+                    return Ok(());
+                }
                 let replica = self.storage.replicas.open(group).await?;
                 if replica.status().is_pristine().await {
                     replica.members().initialize(&alone).await?;

@@ -195,13 +195,15 @@ impl SlotCopier {
         }
         // Cut-over: the source stops serving the slots, so the next set of changed keys is the last.
         release_slots(followed, to, id).await?;
+        // The changed keys must include every deletion of a namespace up to this epoch, so it is read first.
+        let namespace_epoch = followed.replica().map().read().namespaces().epochs.latest();
         // Keys can still expire. Read the changed keys first, so that the removal versions read next cover
         // any key omitted here.
         let mut changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
         changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
         let given = followed.released_by(id).ok_or_else(tracking_lost)?;
         changed.retain(|copied| given.slots.contains(copied.key.slot()));
-        destination.commit(followed.replica().id(), given, changed).await
+        destination.commit(followed.replica().id(), given, namespace_epoch, changed).await
     }
 }
 
@@ -393,6 +395,7 @@ impl<'a> Destination<'a> {
         mut self,
         from: GroupId,
         given: ReleasedSlots,
+        namespace_epoch: u64,
         changed: Vec<CopiedKey>,
     ) -> Result<MigratedSlots> {
         let started_ms = self.time_ms;
@@ -411,7 +414,8 @@ impl<'a> Destination<'a> {
         try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
         let id = self.id;
         let taken = slots.clone();
-        let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
+        let take =
+            AcquireSlots { id, start_ms: started_ms, from, slots, version, namespace_epoch, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
             _ => Err(Error::internal("unexpected reply to a slot migration step").group(self.group)),

@@ -150,7 +150,15 @@ impl Migration {
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
             let deadline = Instant::now() + MIGRATION_TIMEOUT;
-            let result = self.admin.call_leader::<(u32, u64)>(from, &request, deadline).await;
+            // Slots move only between groups that have the same namespaces.
+            let result = match self
+                .requests
+                .send_namespaces(&metadata, &[from, to], Instant::now() + ADMIN_RPC_TIMEOUT)
+                .await
+            {
+                Ok(()) => self.admin.call_leader::<(u32, u64)>(from, &request, deadline).await,
+                Err(error) => Err(error),
+            };
             // A step that copies a large value continues for as long as it makes progress.
             let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
             let is_long = Instant::now() >= deadline;

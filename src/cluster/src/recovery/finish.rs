@@ -62,6 +62,10 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
                 let members = admin.view_from_leader(group).await?.summary;
                 metadata.groups.insert(group, members.voters.into_iter().chain(members.learners).collect());
             }
+            // Groups never return to older namespaces, and a new namespace must not get a number that has keys.
+            for state in states.values() {
+                metadata.recover_namespaces(&state.namespaces).map_err(Error::internal)?;
+            }
             metadata.cluster_id = cluster_id;
             record_recovery(&mut metadata, recovery, &states);
             return node.metadata_store().write(&metadata, Condition::Version(version)).await.map(drop);

@@ -11,7 +11,7 @@ use quorate_base::GroupId;
 use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::PendingRecovery;
 use quorate_state::command::{AcquireSlots, AssignSlots, Command, Finish, Forget, SkipVersions, TxnId};
-use quorate_state::map::{OverdueTxn, SlotSet, TtlMap};
+use quorate_state::map::{NamespaceTable, OverdueTxn, SlotSet, TtlMap};
 use serde::{Deserialize, Serialize};
 
 /// A transaction id in JSON, whose numbers are too small for it.
@@ -39,6 +39,7 @@ pub(crate) struct OpenState {
     pub(super) version: u64,
     pub(super) epoch: u64,
     pub(super) owned: SlotSet,
+    pub(super) namespaces: NamespaceTable,
     /// The prepared transactions and outgoing migrations, with the groups that decide them.
     pub(super) prepared: BTreeMap<TxnName, Vec<GroupId>>,
     /// The slots of the outgoing migrations.
@@ -58,8 +59,14 @@ impl OpenState {
     pub(super) fn of(map: &TtlMap) -> Self {
         let (epoch, owned) = map.owned();
         let incoming = map.incoming_slots().map(|(id, slots)| (TxnName(id), slots.clone()));
-        let mut state =
-            Self { version: map.version(), epoch, owned: owned.clone(), incoming, ..Self::default() };
+        let mut state = Self {
+            version: map.version(),
+            epoch,
+            owned: owned.clone(),
+            namespaces: map.namespaces().clone(),
+            incoming,
+            ..Self::default()
+        };
         for txn in map.overdue(map.time_ms()) {
             match txn {
                 OverdueTxn::Prepared(id, groups) => {
@@ -134,6 +141,7 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
                 from: group,
                 slots,
                 version: recovery.version_floor,
+                namespace_epoch: state.namespaces.epochs.latest(),
                 removed: Vec::new(),
                 keys: Vec::new(),
             };

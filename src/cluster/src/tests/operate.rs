@@ -50,7 +50,10 @@ async fn consistency_check_runs_periodically() {
 async fn change(node: &ClusterNode, changes: &[(&str, Option<&str>)]) -> Result<(), String> {
     let changes: SettingChanges =
         changes.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect();
-    node.settings().change(&changes, TinyMemory::Refused).await.map_err(|error| error.detail)
+    node.settings()
+        .change(&changes, TinyMemory::Refused, tokio::time::Instant::now() + node.request_timeout())
+        .await
+        .map_err(|error| error.detail)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::Outcome;
 use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;
@@ -156,4 +157,42 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     for (name, value) in [(&lost, "old"), (&locked, "old"), (&free, "new")] {
         assert_eq!(read(cluster.at(5), name, Consistency::Linearizable).await.unwrap().unwrap(), value);
     }
+}
+
+/// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
+    let mut cluster = TestCluster::of(5, |config| config.groups = 2).await;
+    cluster.stop(1).await;
+    cluster.stop(3).await;
+    until("group 1 is down", || cluster.at(5).requests().router.is_down(1)).await;
+    let error =
+        cluster.at(5).namespaces().change("sessions", |own| own.ttl_max_ms = Some(9)).await.unwrap_err();
+    assert!(error.detail.contains("have not reached group 1 ("), "{error}");
+    assert_eq!(error.outcome, Some(Outcome::Unknown));
+    cluster.restart(3).await;
+    let replica = cluster.at(2).storage().replica(1).unwrap();
+    until("group 1 has the change", || replica.map().read().namespaces().ttl_policies.contains_key(&1024))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_takes_the_namespaces_that_only_a_data_group_has() {
+    let mut cluster = TestCluster::with(|config| config.groups = 1).await;
+    // The data group gets a change whose entry in the meta group is lost.
+    let mut lost = cluster.at(1).metadata_store().read_for_update().await.unwrap();
+    lost.namespaces.insert("orders".to_owned(), 1024);
+    lost.settings.entry(1024).or_default();
+    lost.namespaces_created = 1;
+    lost.namespace_epochs.record_change(1024);
+    let survivor = cluster.leader(1).await;
+    cluster.at(survivor).requests().send_namespaces(&lost, &[1], within(LONG)).await.unwrap();
+    let others: Vec<NodeId> = (1..=3).filter(|node| *node != survivor).collect();
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    let plan = plan(&cluster, &[survivor], &others).await.unwrap();
+    recover(&mut cluster, &plan).await;
+    assert_eq!(cluster.at(survivor).namespace("orders"), Ok(1024));
+    assert_eq!(cluster.at(survivor).namespaces().change("next", |_| {}).await.unwrap().db, 1025);
 }

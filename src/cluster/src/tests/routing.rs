@@ -197,6 +197,7 @@ fn one_key() -> GroupQuery {
 async fn read_with_lost_response_is_retried() {
     let single = SingleNode::start().await;
     let reading = QueryResult {
+        epochs: Default::default(),
         time_ms: 9,
         revision: Revision(1),
         last_commit: Revision(0),

@@ -16,6 +16,7 @@ fn state(version: u64) -> GroupResponse {
     let findings = QueryOutput::Keys(vec![Lookup::Miss]);
     GroupResponse {
         reading: QueryResult {
+            epochs: Default::default(),
             time_ms: 9,
             revision: Revision(version),
             last_commit: Revision(0),

@@ -345,6 +345,7 @@ async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
     apply(2, Command::CopySlots(CopySlots { id, start: Some(slots.clone()), keys: Vec::new() })).await;
     apply(1, Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots: slots.clone() })).await;
     let acquire = AcquireSlots {
+        namespace_epoch: 1,
         id,
         start_ms: u64::MAX,
         from: 1,

@@ -189,7 +189,11 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         Rejection::Overflow => Value::err("increment or decrement would overflow"),
         Rejection::TooLarge => Value::err(format_args!("{TOO_LONG}: {rejection}")),
         Rejection::NotAFloat => Value::err("value is not a valid float"),
-        Rejection::NotOwner | Rejection::Locked | Rejection::Aborted | Rejection::NotAdmitted => {
+        Rejection::NotOwner
+        | Rejection::Locked
+        | Rejection::Aborted
+        | Rejection::NotAdmitted
+        | Rejection::NamespaceMismatch { .. } => {
             Value::Error(format!("{}: {rejection}", crate::errors::NOT_EXECUTED))
         }
         Rejection::WrongType => Value::Error(format!("WRONGTYPE {rejection}")),

@@ -1,12 +1,14 @@
 //! Namespace settings: quotas, eviction policy, TTL policy, replication mode and read-through loader. They
 //! are stored in the cluster metadata and can change at any time.
 
+mod catalog;
 mod key_events;
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use catalog::{MIRROR_STAMPS, NamespaceCatalog};
 pub use key_events::KeyspaceEventFlags;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};

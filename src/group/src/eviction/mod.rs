@@ -26,11 +26,11 @@ use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::{Mutex, RwLock};
 use policy::{Candidate, EvictionContext, choose};
-use quorate_base::key::{FILL_LEASES, NamespaceId};
+use quorate_base::key::{DEFAULT_NAMESPACE, FILL_LEASES, NamespaceId};
 use quorate_base::slot::SLOTS;
-use quorate_common::namespace::EvictionPolicy;
+use quorate_common::namespace::{EvictionPolicy, NamespaceCatalog, ReplicationMode};
 use quorate_state::command::{Command, Evict, Victim};
-use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
+use quorate_state::map::{EvictionCandidate, NamespaceTable, Position, TtlMap, Usage};
 use tokio::time::Instant;
 
 use crate::limits::{
@@ -38,35 +38,50 @@ use crate::limits::{
     FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, UNREPORTED_READS_MAX,
 };
 
-/// A group's quotas and eviction policies.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupQuotas {
-    /// The number of slots for which the quotas were computed, from the slot table.
+/// A group's share of the memory of its nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryShare {
+    /// The number of slots for which the share was computed, from the slot table.
     pub slots: u64,
     /// The maximum total size of all keys, in bytes.
     pub bytes_max: u64,
+}
+
+impl MemoryShare {
+    const UNLIMITED: Self = Self { slots: SLOTS as u64, bytes_max: u64::MAX };
+}
+
+/// A group's share of memory, and the quotas and eviction policies of the namespaces in its map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct GroupQuotas {
+    /// The number of slots for which the quotas were computed, from the slot table.
+    slots: u64,
+    /// The maximum total size of all keys, in bytes.
+    bytes_max: u64,
+    /// The namespace epoch from which the following fields were derived.
+    namespace_epoch: u64,
     /// The eviction policy of namespaces that are not listed.
-    pub eviction: EvictionPolicy,
+    eviction: EvictionPolicy,
     /// The namespaces with settings of their own.
-    pub namespaces: BTreeMap<NamespaceId, GroupNamespaceQuota>,
+    namespaces: BTreeMap<NamespaceId, GroupNamespaceQuota>,
     /// The namespaces in which mirrors store their stamps, each with the namespace whose memory quota they
     /// count towards.
-    pub stamp_owners: BTreeMap<NamespaceId, NamespaceId>,
+    stamp_owners: BTreeMap<NamespaceId, NamespaceId>,
 }
 
 /// A namespace's quotas in the whole cluster. Each group enforces a share, in proportion to its slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupNamespaceQuota {
+struct GroupNamespaceQuota {
     /// The namespace's eviction policy.
-    pub eviction: EvictionPolicy,
+    eviction: EvictionPolicy,
     /// The memory quota, in bytes.
-    pub bytes_max: u64,
+    bytes_max: u64,
     /// The maximum number of keys.
-    pub keys_max: u64,
+    keys_max: u64,
     /// The time after which an unused key is evicted, in ms.
-    pub idle_ms: Option<u64>,
+    idle_ms: Option<u64>,
     /// Whether the namespace's replication mode is `sync`.
-    pub is_sync: bool,
+    is_sync: bool,
 }
 
 impl GroupNamespaceQuota {
@@ -88,8 +103,9 @@ fn scale(max: u64, slots: u64, of: u64) -> u64 {
 impl Default for GroupQuotas {
     fn default() -> Self {
         Self {
-            slots: SLOTS.into(),
-            bytes_max: u64::MAX,
+            slots: MemoryShare::UNLIMITED.slots,
+            bytes_max: MemoryShare::UNLIMITED.bytes_max,
+            namespace_epoch: 0,
             eviction: EvictionPolicy::None,
             namespaces: BTreeMap::new(),
             stamp_owners: BTreeMap::new(),
@@ -98,6 +114,28 @@ impl Default for GroupQuotas {
 }
 
 impl GroupQuotas {
+    fn set_namespaces(&mut self, table: &NamespaceTable) {
+        let catalog = NamespaceCatalog::from_table(table).unwrap_or_else(|error| {
+            tracing::error!(%error, "failed to parse the group's namespaces, so it evicts nothing");
+            NamespaceCatalog::default()
+        });
+        self.namespace_epoch = table.epochs.latest();
+        self.eviction =
+            catalog.settings.get(&DEFAULT_NAMESPACE).and_then(|own| own.eviction).unwrap_or_default();
+        self.stamp_owners = catalog.stamp_owners();
+        self.namespaces.clear();
+        for (namespace, settings) in catalog.settings {
+            let quota = GroupNamespaceQuota {
+                eviction: settings.eviction.unwrap_or(self.eviction),
+                bytes_max: settings.memory_max_bytes.unwrap_or(u64::MAX),
+                keys_max: settings.keys_max.unwrap_or(u64::MAX),
+                idle_ms: settings.idle_ttl_ms,
+                is_sync: settings.replication_mode.unwrap_or_default() == ReplicationMode::Sync,
+            };
+            self.namespaces.insert(namespace, quota);
+        }
+    }
+
     fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
         self.namespaces.get(&self.owner_of(namespace)).map_or(self.eviction, |own| own.eviction)
     }
@@ -241,30 +279,45 @@ pub(crate) struct Evictor {
 impl Evictor {
     /// Evictions of `sync` keys must be synced, so that a power loss cannot restore them.
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
-        let quotas = self.quotas.read();
+        let quotas = self.quotas_of(map);
         let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
         others.map(|(namespace, _)| map.keyspace().namespace_usage(*namespace).keys).sum::<u64>()
             < map.keyspace().total_usage().keys
     }
 
-    pub(crate) fn set_quotas(&self, quotas: GroupQuotas, map: &TtlMap) {
-        if **self.quotas.read() != quotas {
-            *self.quotas.write() = Arc::new(quotas);
+    /// Sets the group's share of memory. Without one, only the quotas of namespaces apply.
+    pub(crate) fn set_share(&self, share: Option<MemoryShare>, map: &TtlMap) {
+        let MemoryShare { slots, bytes_max } = share.unwrap_or(MemoryShare::UNLIMITED);
+        let mut quotas = self.quotas.write();
+        if quotas.slots != slots || quotas.bytes_max != bytes_max {
+            let changed = Arc::make_mut(&mut quotas);
+            changed.slots = slots;
+            changed.bytes_max = bytes_max;
+            drop(quotas);
             self.check_quotas(map);
         }
-        self.has_quotas.store(true, Ordering::Release);
+        self.has_quotas.store(share.is_some(), Ordering::Release);
     }
 
-    pub(crate) fn clear_quotas(&self, map: &TtlMap) {
-        if self.has_quotas.swap(false, Ordering::AcqRel) {
-            *self.quotas.write() = Arc::default();
-            self.check_quotas(map);
+    /// Returns the quotas that follow from the namespaces in `map`.
+    fn quotas_of(&self, map: &TtlMap) -> Arc<GroupQuotas> {
+        let known = self.quotas.read().clone();
+        if known.namespace_epoch == map.namespaces().epochs.latest() {
+            return known;
         }
+        let mut quotas = self.quotas.write();
+        Arc::make_mut(&mut quotas).set_namespaces(map.namespaces());
+        quotas.clone()
+    }
+
+    /// Returns the namespaces that have an idle timeout, each with that timeout in ms.
+    pub(crate) fn idle_timeouts(&self, map: &TtlMap) -> BTreeMap<NamespaceId, u64> {
+        self.quotas_of(map).namespaces.iter().filter_map(|(id, own)| Some((*id, own.idle_ms?))).collect()
     }
 
     /// Compares the map with its quotas. Called after each applied entry.
     pub(crate) fn check_quotas(&self, map: &TtlMap) {
-        let quotas = self.quotas.read();
+        let quotas = self.quotas_of(map);
         let allows_eviction = quotas.allow_eviction(map);
         let is_near = allows_eviction && quotas.are_near(map);
         let keys = map.key_count() as usize;
@@ -297,7 +350,7 @@ impl Evictor {
         self.is_far_over.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the quotas have been set, which happens shortly after startup.
+    /// Returns whether the share of memory has been set, which happens shortly after startup.
     pub(crate) fn has_quotas(&self) -> bool {
         self.has_quotas.load(Ordering::Acquire)
     }
@@ -338,10 +391,7 @@ impl Evictor {
     /// Scans the next range of keys and returns a command that evicts the idle ones, if any. Only the leader
     /// scans.
     pub(crate) fn evict_idle(&self, map: &TtlMap, now_ms: u64, leads: bool) -> Option<Command> {
-        let quotas = self.quotas.read().clone();
-        let idle_ms = |(id, own): (&NamespaceId, &GroupNamespaceQuota)| Some((*id, own.idle_ms?));
-        let idle_ms = quotas.namespaces.iter().filter_map(idle_ms).collect();
-        let has_idle = self.idle.refresh(&idle_ms, map, now_ms, leads);
+        let has_idle = self.idle.refresh(&self.idle_timeouts(map), map, now_ms, leads);
         self.has_idle.store(has_idle, Ordering::Relaxed);
         let victims = if has_idle && leads { self.idle.idle_keys(map, now_ms) } else { Vec::new() };
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
@@ -386,7 +436,7 @@ impl Evictor {
 
     /// Returns a command that evicts the excess, or as much of it as one entry may evict.
     pub(crate) fn select_victims(&self, map: &TtlMap) -> Option<Command> {
-        let quotas = self.quotas.read().clone();
+        let quotas = self.quotas_of(map);
         let frequency = self.frequency.read().clone()?;
         let mut victims = Vec::new();
         let mut stuck = BTreeSet::new();
@@ -410,7 +460,7 @@ impl Evictor {
 
     /// Returns whether a quota is exceeded and there are keys to evict for it, without selecting any.
     pub(crate) fn has_victims(&self, map: &TtlMap) -> bool {
-        let quotas = self.quotas.read().clone();
+        let quotas = self.quotas_of(map);
         let excesses = quotas.excesses(map, self.bytes());
         let stuck: BTreeSet<_> = excesses
             .iter()

@@ -69,7 +69,7 @@ impl Evictor {
     }
 
     pub(crate) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
-        let quotas = self.quotas.read();
+        let quotas = self.quotas_of(map);
         let stuck = self.stuck.lock().clone();
         let slots = quotas.current_slots(map);
         for command in commands.iter().flat_map(|command| command.nested().chain([command])) {

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_state::command::{BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, Txn, TxnId};
-use quorate_state::map::Lookup;
+use quorate_common::namespace::NamespaceSettings;
+use quorate_state::command::{
+    BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, SetNamespaces, Txn, TxnId,
+};
+use quorate_state::map::{Lookup, NamespaceEpochs};
 
 use super::*;
 
@@ -28,6 +31,36 @@ fn reads_at_a_follower_count_at_the_leader() {
     assert!(!is_hot());
     leader.evictor.record_follower_reads(&follower.evictor.take_unreported_reads(), leader.map.version());
     assert!(is_hot() && follower.evictor.take_unreported_reads().is_empty());
+}
+
+impl Evictor {
+    fn set_quotas(&self, quotas: GroupQuotas, map: &TtlMap) {
+        *self.quotas.write() = Arc::new(quotas);
+        self.check_quotas(map);
+    }
+}
+
+#[test]
+fn quotas_follow_the_namespaces_in_the_map() {
+    let mut cache = Cache { map: TtlMap::owning_all(), evictor: Evictor::default(), time_ms: 1 };
+    cache.set("a", Expiry::Never, Condition::None);
+    cache.set("b", Expiry::Never, Condition::None);
+    let mut catalog = NamespaceCatalog::default();
+    let mut epochs = NamespaceEpochs::initial();
+    let mut configure = |eviction, keys_max| {
+        catalog.settings.insert(0, NamespaceSettings { eviction, keys_max, ..NamespaceSettings::default() });
+        epochs.record_change(0);
+        [Command::SetNamespaces(SetNamespaces(Box::new(catalog.to_table(epochs.clone()))))]
+    };
+    cache.apply(&configure(None, Some(1)));
+    assert!(!cache.evictor.can_evict(), "there is no eviction policy");
+    let limited = configure(Some(EvictionPolicy::Lru), Some(1));
+    cache.apply(&limited);
+    assert!(cache.evictor.is_over());
+    cache.apply(&configure(Some(EvictionPolicy::Lru), None));
+    assert!(!cache.evictor.is_over());
+    cache.apply(&limited);
+    assert!(!cache.evictor.is_over(), "an older table is ignored");
 }
 
 /// A cache with a key quota, without a cluster.

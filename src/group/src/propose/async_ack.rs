@@ -4,7 +4,8 @@
 //! A write is acknowledged early only if nothing but a loss of leadership can prevent it from being applied:
 //!
 //! - It sets keys unconditionally, in slots that the group owns, while no key is locked by a transaction.
-//! - No earlier `sync` command is in flight. Only those migrate slots or lock keys.
+//! - Its sender knows the same settings of its namespaces as the group.
+//! - No earlier `sync` command is in flight. Only those migrate slots, lock keys or change namespaces.
 //! - It is packed at the front of its log entry, where no other command can have used up the entry's budget.
 //! - The leader has applied a write that it accepted within [`ASYNC_LAG_MAX`], and none has failed since.
 //! - At most [`ASYNC_BYTES_MAX`] are acknowledged but not yet applied.
@@ -135,6 +136,7 @@ impl AsyncWrites {
         }
         let map = self.leadership.map.read();
         !map.txns().has_locked_keys()
+            && batch.namespaces.check(&map.namespaces().epochs).is_ok()
             && commands.iter().flat_map(Command::keys).all(|key| map.owned().1.contains(key.slot()))
     }
 

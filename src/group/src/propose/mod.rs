@@ -10,6 +10,7 @@ mod async_ack;
 mod cleanup;
 mod pause;
 pub(crate) mod throttle;
+mod used_namespaces;
 mod window;
 
 use std::borrow::Borrow;
@@ -33,14 +34,15 @@ use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{
-    BatchBuilder, Command, CommandBatch, ProposalTag, Replies, SkipVersions, TaggedProposal, encode_commands,
-    is_cleanup,
+    BatchBuilder, Command, CommandBatch, ProposalTag, Replies, Reply, SetNamespaces, SkipVersions,
+    TaggedProposal, encode_commands, is_cleanup,
 };
 use raft_store::types::{LeaderId, TypeConfig};
 use throttle::WriteThrottle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
+pub use used_namespaces::UsedNamespaces;
 use window::Window;
 
 use crate::leadership::{Leadership, NotLeader};
@@ -97,6 +99,8 @@ pub struct Batch {
     pub request_starts: Vec<u32>,
     /// The tag under which the group stores the replies for their sender.
     pub tag: Option<ProposalTag>,
+    /// The namespaces that the commands use.
+    pub namespaces: UsedNamespaces,
 }
 
 impl Batch {
@@ -118,7 +122,11 @@ impl Batch {
         let mut commands = Vec::with_capacity(batches.iter().map(|batch| batch.commands.len()).sum());
         let mut request_starts = Vec::with_capacity(batches.len());
         let mut count = 0;
+        let mut namespaces = UsedNamespaces::default();
         for batch in batches {
+            for &(namespace, changed_at) in batch.namespaces.as_slice() {
+                namespaces.insert(namespace, changed_at);
+            }
             if count > 0 {
                 request_starts.push(count);
             }
@@ -127,6 +135,7 @@ impl Batch {
         }
         Self {
             request_starts,
+            namespaces,
             is_txn_step: batches.iter().any(|batch| batch.is_txn_step),
             patience: batches.iter().filter_map(|batch| batch.patience).min(),
             encoded_here: batches.iter().all(|batch| batch.encoded_here),
@@ -147,16 +156,27 @@ impl Batch {
         is_cleanup(&self.commands)
     }
 
+    /// Returns whether this replaces the group's namespaces. Such a batch shares its entry with no other.
+    #[inline]
+    pub fn sets_namespaces(&self) -> bool {
+        SetNamespaces::epoch_of(&self.commands).is_some()
+    }
+
     /// Encodes commands as a batch.
     pub fn new<C: Borrow<Command>>(commands: &[C]) -> Self {
         let is_txn_step = commands.iter().any(|command| command.borrow().is_txn_step());
+        let mut namespaces = UsedNamespaces::default();
+        for command in commands {
+            command.borrow().for_each_namespace(|namespace| namespaces.add(namespace));
+        }
         Self {
             is_txn_step,
+            namespaces,
             ..Self::encoded(encode_commands(commands.iter().map(Borrow::borrow)), commands.len())
         }
     }
 
-    /// Returns a batch of `count` commands that this process encoded.
+    /// Returns a batch of `count` commands that this process encoded. The caller adds their namespaces.
     pub fn encoded(commands: Bytes, count: usize) -> Self {
         Self {
             commands,
@@ -169,6 +189,7 @@ impl Batch {
             latch: None,
             request_starts: Vec::new(),
             tag: None,
+            namespaces: UsedNamespaces::default(),
         }
     }
 
@@ -358,7 +379,7 @@ struct BatchWorker {
     ready_leader: Option<LeaderId>,
     leadership: Leadership,
     proposals: mpsc::Receiver<Proposal>,
-    /// The proposals that arrived while clean-up waited for a carrier. They precede those in the channel.
+    /// The proposals that have left the channel, but are in no entry yet. They precede those in the channel.
     received: VecDeque<Proposal>,
     cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
@@ -400,6 +421,7 @@ impl BatchWorker {
             let pass = self.gate.enter().await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
+                Ok(leader) if first.batch.sets_namespaces() => self.set_namespaces(leader, first).await,
                 Ok(leader) => {
                     self.evict_before_write(leader).await;
                     self.propose(leader, first, pass).await;
@@ -481,8 +503,31 @@ impl BatchWorker {
         }
     }
 
+    /// Proposes a table of namespaces, and nothing else until it is applied. The leader's map therefore always
+    /// has the namespaces under which the next entry will be applied, so only the leader has to check batches
+    /// against them, and it never evicts by a quota that an earlier entry removes.
+    async fn set_namespaces(&self, leader: LeaderId, proposal: Proposal) {
+        self.on_dequeued(&proposal);
+        let own_epoch = self.leadership.map.read().namespaces().epochs.latest();
+        if SetNamespaces::epoch_of(&proposal.batch.commands) <= Some(own_epoch) {
+            return self.reply_without_entry(proposal, Reply::Done);
+        }
+        let (entry, waiters) = self.pack(vec![proposal], None);
+        let _in_flight = self.window.add(&entry);
+        send_results(self.submit(leader, entry).await.await, waiters);
+    }
+
+    fn reply_without_entry(&self, proposal: Proposal, reply: Reply) {
+        let replies = vec![reply; proposal.batch.count as usize];
+        let replies = Replies { time_ms: self.leadership.now_ms(), replies };
+        let _ = proposal.reply.send((Ok(replies), proposal.since.elapsed()));
+    }
+
     async fn propose(&mut self, leader: LeaderId, first: Proposal, pass: GatePass) {
         let proposals = self.take_for_entry(first);
+        if proposals.is_empty() {
+            return;
+        }
         // Clean-up that shares its entry with no other batch must not cost the next write a round trip.
         let has_writes = proposals.iter().any(|proposal| !proposal.batch.is_cleanup());
         // The excess does not reflect the evictions in flight yet, and each of them removes half of it.
@@ -544,14 +589,23 @@ impl BatchWorker {
     }
 
     /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are
-    /// applied.
+    /// applied. Refuses those whose senders know other namespaces than the group.
     fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut commands = 0;
         let mut bytes = 0;
         let mut taken = Vec::new();
         let mut next = Some(first);
         while let Some(proposal) = next.take().or_else(|| self.next_queued()) {
+            if proposal.batch.sets_namespaces() {
+                self.received.push_front(proposal);
+                break;
+            }
             self.on_dequeued(&proposal);
+            let checked = proposal.batch.namespaces.check(&self.leadership.map.read().namespaces().epochs);
+            if let Err(mismatch) = checked {
+                self.reply_without_entry(proposal, Reply::Rejected(mismatch));
+                continue;
+            }
             commands += proposal.batch.count as usize;
             bytes += proposal.batch.commands.len();
             taken.push(proposal);

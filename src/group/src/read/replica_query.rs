@@ -14,7 +14,9 @@ use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
     Entry, KeyPage, KeyRead, Lookup, Revision, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,
+    client_namespace,
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{LeadershipProof, ReadIndexError, Reads};
@@ -38,6 +40,42 @@ pub enum GroupQuery<K = Key> {
     Changes(ChangesAfter),
 }
 
+impl<K: Borrow<Key>> GroupQuery<K> {
+    /// Visits the namespaces whose keys the query returns or compares. One may be visited several times.
+    #[inline]
+    pub fn for_each_namespace(&self, mut visit: impl FnMut(NamespaceId)) {
+        let mut visit_stored = |stored| {
+            if let Some(namespace) = client_namespace(stored) {
+                visit(namespace);
+            }
+        };
+        match self {
+            Self::Keys(keys) => {
+                for (key, _) in keys {
+                    visit_stored(key.borrow().namespace());
+                }
+            }
+            Self::Compare(keys) => {
+                for (key, _) in keys {
+                    visit_stored(key.borrow().namespace());
+                }
+            }
+            Self::Page(scan) => visit_stored(scan.namespace),
+            Self::Count(_) | Self::Changes(_) => {}
+        }
+    }
+}
+
+/// The namespace epochs of the state that a query has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ReadEpochs {
+    /// The epoch of the last change to any namespace.
+    pub latest: u64,
+    /// The epoch of the last deletion of one of the query's namespaces, or 0. A reader that knows the same
+    /// epoch agrees with the group on the identity of all of them.
+    pub deleted_at: u64,
+}
+
 /// The result of a query, and the state it was read from. The time and both revisions are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResult {
@@ -47,6 +85,8 @@ pub struct QueryResult {
     pub revision: Revision,
     /// The revision of the last cross-group commit.
     pub last_commit: Revision,
+    /// The namespaces as the group knew them.
+    pub epochs: ReadEpochs,
     /// The data that the query read.
     pub output: QueryOutput,
 }
@@ -125,12 +165,14 @@ impl Reads {
 
     /// Executes reads of keys without waiting, and converts each entry with `to_result`, which also gets the
     /// map and the time. Returns the results of the leading reads: none if [`Self::read`] would have to wait.
-    /// Without a `proof`, the reads may be stale.
+    /// Without a `proof`, the reads may be stale. There are no results either unless the group's namespaces
+    /// are those of `namespace_epoch`.
     #[inline]
     pub fn read_at_once<R: KeyRead, T>(
         &self,
         reads: &[R],
         proof: Option<LeadershipProof>,
+        namespace_epoch: u64,
         to_result: impl Fn(Option<Entry>, &TtlMap, u64) -> T,
     ) -> Vec<T> {
         if proof.is_some_and(|proof| !self.needs_no_round(proof)) {
@@ -138,6 +180,9 @@ impl Reads {
         }
         let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
         let map = self.leadership.map.read();
+        if map.namespaces().epochs.latest() != namespace_epoch {
+            return Vec::new();
+        }
         if proof.is_some()
             && (map.txns().has_locked_keys()
                 || keys_due_since(&map, reads.iter().map(R::key), now_ms).is_some())
@@ -261,7 +306,11 @@ impl Reads {
             }),
         };
         let output = output.unwrap_or(QueryOutput::NotOwner);
+        let epochs = &map.namespaces().epochs;
+        let mut deleted_at = 0;
+        query.for_each_namespace(|namespace| deleted_at = deleted_at.max(epochs.deleted_at(namespace)));
         QueryResult {
+            epochs: ReadEpochs { latest: epochs.latest(), deleted_at },
             time_ms: map.time_ms(),
             revision: map.revision(),
             last_commit: map.txns().last_commit(),

@@ -5,16 +5,17 @@
 
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_auth::KeyAccess;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
+use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::errors::invalid_value;
+use quorate_node::errors::{invalid_value, nothing_written};
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
@@ -46,9 +47,9 @@ pub(crate) struct ImportedView {
 
 /// Streams a backup. If the request body is the header of a full backup, the backup is incremental.
 pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query())?.deadline(app.node.request_timeout())?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let text = request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), deadline).await?;
     let since: Option<BackupHead> = if text.is_empty() { None } else { Some(request_body::object(&text)?) };
     let backup = app.node.backups().start(since, deadline).await?;
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
@@ -77,13 +78,13 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn import(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
     let mirror::NamespaceRequest { name, query, deadline } =
-        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
-    let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
+        mirror::parse_namespace_request(app, parts, KeyAccess::WRITE)?;
+    let namespace = app.node.namespace(&name)?;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
-    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
     let prepare = |copied: CopiedKey| {
         // Only memory limits a collection.
@@ -98,13 +99,13 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
     respond(app.node.import(keys, replaces, deadline).await?, values_max)
 }
 
-pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn import_chunk(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
     let mirror::NamespaceRequest { name, query, deadline } =
-        mirror::parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
+        mirror::parse_namespace_request(app, parts, KeyAccess::WRITE)?;
     let namespace = app.node.namespace(&name)?;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
-    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, deadline).await?;
     let mut chunk = ImportChunk::decode(body).map_err(invalid_import)?;
     check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
     chunk.key = into_namespace(chunk.key, namespace)?;
@@ -113,12 +114,15 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
 
 /// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary
 /// arguments.
-pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
-    let caller = auth::caller(request.extensions())?;
-    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, admin.deadline).await?;
+pub(crate) async fn import_functions(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
+    let namespace = app.node.namespace(&mirror::namespace_name(&parts.uri)?)?;
+    let caller = auth::caller(&parts.extensions)?;
+    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, admin.deadline).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
+    // The libraries are stored in the meta group, so no data group would notice a deleted namespace.
+    let key = Key::new(namespace, b"").map_err(Error::internal)?;
+    app.node.namespaces().confirm(&key, admin.deadline).await.map_err(nothing_written)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;

@@ -8,13 +8,14 @@
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
+use std::pin::pin;
 
 use axum::extract::{Request, State};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use quorate_auth::{Caller, KeyAccess};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::{Read, WriteOk};
+use quorate_node::{NameResolution, Read, WriteOk};
 use quorate_state::command::{Command, Condition};
 use quorate_state::map::{Entry, ValuePart};
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,9 @@ struct Item<'a> {
     preview: Option<Preview>,
 }
 
+/// The JSON of an operation that a group has executed, or the reason why none has.
+type ItemResult = Result<Box<RawValue>>;
+
 /// What a preview shows instead of the value.
 #[derive(Serialize)]
 struct Preview {
@@ -73,26 +77,57 @@ struct Results {
 }
 
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline(app.node.request_timeout())?;
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
     let caller = auth::caller(&parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, &mut body, app.value_body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = request_body::object(&text)?;
     if batch.operations.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
     }
-    let mut operations = Vec::with_capacity(batch.operations.len());
+    let mut resolution = app.node.namespaces().resolution();
+    let mut results = BTreeMap::new();
+    let mut pending: Vec<usize> = (0..batch.operations.len()).collect();
+    // Only the operations that old metadata has made fail are repeated, because the others have taken effect.
+    while !pending.is_empty() {
+        let texts = pending.iter().map(|&index| batch.operations[index]).collect();
+        let attempted = resolution.attempt(pin!(parse_and_run(&app, &caller, &query, texts, deadline))).await;
+        results.extend(pending.iter().copied().zip(attempted));
+        pending.retain(|index| results[index].as_ref().is_err_and(NameResolution::may_cause));
+        let errors = pending.iter().filter_map(|index| results[index].as_ref().err());
+        let Some(error) = errors.min_by_key(|error| error.kind == ErrorKind::Forbidden) else { break };
+        match resolution.should_retry(error, deadline).await {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(unconfirmed) => {
+                results.extend(pending.drain(..).map(|index| (index, Err(unconfirmed.clone()))))
+            }
+        }
+    }
+    let results = results.into_values().map(|result| result.or_else(|error| problem(&error)));
+    json(&Results { results: results.collect::<Result<_>>()? })
+}
+
+async fn parse_and_run(
+    app: &AppState,
+    caller: &Caller,
+    query: &Query,
+    texts: Vec<&RawValue>,
+    deadline: Instant,
+) -> Vec<ItemResult> {
+    let mut operations = Vec::with_capacity(texts.len());
     let mut budget = YieldBudget::start();
-    for text in &batch.operations {
-        operations.push(parse(&app, &caller, &query, text));
+    for text in texts {
+        operations.push(parse(app, caller, query, text));
         budget.yield_if_exhausted().await;
     }
-    json(&Results { results: run_all(&app, operations, deadline).await? })
+    run_all(app, operations, deadline).await
 }
 
 pub(crate) fn parse(
@@ -156,7 +191,7 @@ async fn run_all(
     app: &AppState,
     operations: Vec<Result<BatchOperation>>,
     deadline: Instant,
-) -> Result<Vec<Box<RawValue>>> {
+) -> Vec<ItemResult> {
     // A single run is divided among the groups anyway, and has one budget for its values.
     let is_one_run = operations.windows(2).all(|pair| kind_of(&pair[0]) == kind_of(&pair[1]));
     // With two versions of the slot table, the operations on one key could get different groups.
@@ -173,11 +208,11 @@ async fn run_all(
         indexes.push(index);
         own.push(operation);
     }
-    let results = try_join_all(by_group.values().map(|(_, own)| run_in_order(app, own, deadline))).await?;
+    let results = join_all(by_group.values().map(|(_, own)| run_in_order(app, own, deadline))).await;
     let indexes = by_group.values().flat_map(|(indexes, _)| indexes);
     let mut results: Vec<_> = indexes.zip(results.into_iter().flatten()).collect();
     results.sort_by_key(|(index, _)| **index);
-    Ok(results.into_iter().map(|(_, result)| result).collect())
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
 fn kind_of(operation: &Result<BatchOperation>) -> Option<Discriminant<BatchOperation>> {
@@ -189,7 +224,7 @@ async fn run_in_order(
     app: &AppState,
     operations: &[&Result<BatchOperation>],
     deadline: Instant,
-) -> Result<Vec<Box<RawValue>>> {
+) -> Vec<ItemResult> {
     let mut results = Vec::with_capacity(operations.len());
     for run in operations.chunk_by(|a, b| kind_of(a) == kind_of(b)) {
         let mut reads = Vec::new();
@@ -198,25 +233,25 @@ async fn run_in_order(
             match operation {
                 Ok(BatchOperation::Read(target, read)) => reads.push((target, read.clone())),
                 Ok(BatchOperation::Write(target, command)) => writes.push((target, command.clone())),
-                Err(error) => results.push(problem(error)?),
+                Err(error) => results.push(Err(error.clone())),
             }
         }
         if !reads.is_empty() {
-            execute_reads(app, reads, deadline, &mut results).await?;
+            execute_reads(app, reads, deadline, &mut results).await;
         }
         if !writes.is_empty() {
-            execute_writes(app, writes, deadline, &mut results).await?;
+            execute_writes(app, writes, deadline, &mut results).await;
         }
     }
-    Ok(results)
+    results
 }
 
 async fn execute_reads(
     app: &AppState,
     run: Vec<(&NamespacedKey, Read)>,
     deadline: Instant,
-    results: &mut Vec<Box<RawValue>>,
-) -> Result<()> {
+    results: &mut Vec<ItemResult>,
+) {
     let (targets, reads): (Vec<_>, Vec<_>) = run.into_iter().unzip();
     let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
     let found = app.node.read_many(reads, deadline).await;
@@ -229,35 +264,33 @@ async fn execute_reads(
                     preview_b64: encode_base64(&std::mem::take(&mut entry.value)),
                 });
                 let meta = ResponseMeta::from_read(&found);
-                item(meta, response::from_read(target, &meta, found.entry.as_ref()), preview)?
+                item(meta, response::from_read(target, &meta, found.entry.as_ref()), preview)
             }
             Ok(found) if response::is_heavy(&found.entry) => {
                 let target = target.clone();
                 let item = move || read_item(&target, ResponseMeta::from_read(&found), found.entry.as_ref());
-                quorate_base::blocking::compute(item).await?
+                quorate_base::blocking::compute(item).await
             }
-            Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref())?,
-            Err(error) => problem(&error.without_outcome())?,
+            Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
+            Err(error) => Err(error.without_outcome()),
         });
         budget.yield_if_exhausted().await;
     }
-    Ok(())
 }
 
 async fn execute_writes(
     app: &AppState,
     run: Vec<(&NamespacedKey, Command)>,
     deadline: Instant,
-    results: &mut Vec<Box<RawValue>>,
-) -> Result<()> {
+    results: &mut Vec<ItemResult>,
+) {
     let (targets, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
     let result = app.node.write_many(&commands, deadline).await;
     let mut budget = YieldBudget::start();
     for ((target, command), result) in targets.into_iter().zip(&commands).zip(result) {
-        results.push(write_item(target, command, result)?);
+        results.push(result.and_then(|written| write_item(target, command, &written)));
         budget.yield_if_exhausted().await;
     }
-    Ok(())
 }
 
 /// Returns the result of a successful read. `entry` is `None` if the key does not exist.
@@ -272,14 +305,9 @@ pub(crate) fn read_item(
 pub(crate) fn write_item(
     target: &NamespacedKey,
     command: &Command,
-    result: Result<WriteOk>,
+    written: &WriteOk,
 ) -> Result<Box<RawValue>> {
-    match result {
-        Ok(result) => {
-            item(ResponseMeta::from_write(&result), response::from_write(target, command, &result), None)
-        }
-        Err(error) => problem(&error),
-    }
+    item(ResponseMeta::from_write(written), response::from_write(target, command, written), None)
 }
 
 fn item(

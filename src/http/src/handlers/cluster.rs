@@ -80,9 +80,10 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), admin.deadline).await?;
     let InitBody { peers } = if text.is_empty() { InitBody::default() } else { request_body::object(&text)? };
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
     let view = admin.with_deadline(app.node.status().cluster()).await;
@@ -127,7 +128,7 @@ pub(crate) async fn change_settings(State(app): State<AppState>, request: Reques
     let admin = AdminRequest::parse(&app.node, request.uri())?;
     let request_body::UniqueFields(changes) =
         request_body::read_object(&app, request, admin.deadline).await?;
-    admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused)).await?;
+    admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.deadline)).await?;
     json(&changes)
 }
 

@@ -106,9 +106,10 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), admin.deadline).await?;
     let AddGroupsBody { count } =
         if text.is_empty() { AddGroupsBody { count: one() } } else { request_body::object(&text)? };
     let operation = admin.with_deadline(app.node.migration().add_groups(count)).await?;

@@ -1,6 +1,7 @@
 //! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
 
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::http::request::Parts;
 use bytes::Bytes;
 use quorate_auth::KeyAccess;
 use quorate_base::limits::KEY_BYTES_MAX;
@@ -42,10 +43,11 @@ pub(crate) struct InvalidatedBody {
     invalidated: bool,
 }
 
-pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
-    let deadline = Query::parse(request.uri().query())?.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(request.extensions())?;
-    let InvalidateBody { ns, tags, prefix } = request_body::read_object(&app, request, deadline).await?;
+pub(crate) async fn post(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let deadline = Query::parse(parts.uri.query())?.deadline(app.node.request_timeout())?;
+    let caller = auth::caller(&parts.extensions)?;
+    let InvalidateBody { ns, tags, prefix } =
+        request_body::read_object_of(app, parts, body, deadline).await?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
         let detail =

@@ -1,7 +1,8 @@
 //! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON. Also routes `/v1/kv/{ns}` to the key scan.
 
-use axum::extract::{Request, State};
+use axum::body::Body;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use quorate_base::blocking;
 
 use super::scan;
@@ -11,16 +12,14 @@ use crate::response::{ResponseMeta, hit_headers, json_with};
 use crate::write_request::{OperationFields, WriteOperation};
 use crate::{AppState, etag, key_path, request_body, response};
 
-pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
+pub(crate) async fn scan(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
     let namespace = key_path::parse_namespace(parts.uri.path())?;
     app.node.namespace(&namespace).map_err(|error| key_path::explain_namespaces(error, parts.uri.path()))?;
-    scan::scan(&app, &namespace, &parts).await
+    scan::scan(app, &namespace, parts).await
 }
 
-pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    let (target, found, lease) = match read_key(&app, &parts).await? {
+pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    let (target, found, lease) = match read_key(app, parts).await? {
         ReadOutcome::Entry(target, found, lease) => (target, found, lease),
         ReadOutcome::Response(response) => return Ok(response),
     };
@@ -32,11 +31,10 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     .await
 }
 
-pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts)?;
+pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let key_request = KeyRequest::parse(&app.node, parts)?;
     let condition = etag::put_condition(&parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
+    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
         return Ok(redirect);
     }
     let text =
@@ -44,33 +42,31 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
             .await?;
     let fields = OperationFields::parse_put(&text)?;
     if let Some((ttl_ms, tags)) = fields.absent()? {
-        return key_request.write_absent(&app, ttl_ms, tags, condition).await;
+        return key_request.write_absent(app, ttl_ms, tags, condition).await;
     }
     fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms", "keep_ttl", "tags"])?;
     let operation = fields.set(app.value_bytes_max())?;
-    key_request.write(&app, operation, condition).await
+    key_request.write(app, operation, condition).await
 }
 
-pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts)?;
+pub(crate) async fn patch(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let key_request = KeyRequest::parse(&app.node, parts)?;
     let condition = etag::match_condition(&parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
+    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
         return Ok(redirect);
     }
     let text =
         request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
             .await?;
     let operation = OperationFields::parse(&text)?.patch(app.value_bytes_max())?;
-    key_request.write(&app, operation, condition).await
+    key_request.write(app, operation, condition).await
 }
 
-pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts)?;
+pub(crate) async fn delete(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    let key_request = KeyRequest::parse(&app.node, parts)?;
     let condition = etag::match_condition(&parts.headers)?;
-    match key_request.redirect(&app.node, &parts)? {
+    match key_request.redirect(&app.node, parts)? {
         Some(redirect) => Ok(redirect),
-        None => key_request.write(&app, WriteOperation::Delete, condition).await,
+        None => key_request.write(app, WriteOperation::Delete, condition).await,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::body::Body;
 use axum::http::Method;
 use axum::http::request::Parts;
 use quorate_auth::KeyAccess;
@@ -93,18 +93,16 @@ impl LockRequest {
     }
 }
 
-pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts).map_err(Error::without_outcome)?;
+pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    let lock_request = LockRequest::parse(&app.node, parts).map_err(Error::without_outcome)?;
     let deadline = lock_request.query.deadline(app.node.request_timeout()).map_err(Error::without_outcome)?;
     let free = || Error::of_read(ErrorKind::Miss, "the lock is not held");
     let lock = app.node.locks().get(&lock_request.key, deadline).await?.ok_or_else(free)?;
     lock_request.respond(lock)
 }
 
-pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts)?;
+pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let lock_request = LockRequest::parse(&app.node, parts)?;
     let deadline = lock_request.query.deadline(app.node.request_timeout())?;
     let wait = lock_request.query.wait("wait")?.unwrap_or(Duration::ZERO);
     let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
@@ -126,9 +124,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     }
 }
 
-pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    let lock_request = LockRequest::parse(&app.node, &parts)?;
+pub(crate) async fn delete(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    let lock_request = LockRequest::parse(&app.node, parts)?;
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app

@@ -39,10 +39,10 @@ pub(crate) async fn show_filter(State(app): State<AppState>, request: Request) -
 }
 
 pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let admin = AdminRequest::parse(&app.node, &parts.uri)?;
     let text =
-        request_body::read_json(&parts.headers, body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
+        request_body::read_json(&parts.headers, &mut body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
     let LogView { filter } = request_body::object(&text)?;
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");

@@ -2,8 +2,8 @@
 //! one cluster to the other as opaque bytes.
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
@@ -72,8 +72,8 @@ pub(crate) struct MergedView {
     stale: usize,
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    parse_namespace_request(&app, &request, KeyAccess::READ)?;
+pub(crate) async fn show(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    parse_namespace_request(app, parts, KeyAccess::READ)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
@@ -81,11 +81,11 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
-pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn states(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
     let NamespaceRequest { name: namespace, query, deadline } =
-        parse_namespace_request(&app, &request, KeyAccess::READ)?;
+        parse_namespace_request(app, parts, KeyAccess::READ)?;
     let only_gone = query.flag("gone")?;
-    let requested: StatesRequest = request_body::read_object(&app, request, deadline).await?;
+    let requested: StatesRequest = request_body::read_object_of(app, parts, body, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many keys: the limit is {BATCH_OPERATIONS_MAX} per request");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
@@ -127,11 +127,11 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
     Some((decode_base64(&requested.key_b64)?.into(), deleted))
 }
 
-pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn merge(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
     let NamespaceRequest { name: namespace, query, deadline } =
-        parse_namespace_request(&app, &request, KeyAccess::WRITE)?;
+        parse_namespace_request(app, parts, KeyAccess::WRITE)?;
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
-    let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
+    let body = request_body::read(body, BODY_BYTES_MAX, deadline).await?;
     let counts = if is_mirrored_part(&body) {
         app.node.mirror().merge_part(&namespace, &from, body, deadline).await?
     } else {
@@ -152,13 +152,13 @@ pub(crate) struct NamespaceRequest {
 /// has this access to all of its keys.
 pub(crate) fn parse_namespace_request(
     app: &AppState,
-    request: &Request,
+    parts: &Parts,
     access: KeyAccess,
 ) -> Result<NamespaceRequest> {
-    let name = namespace_name(request)?;
-    let query = Query::parse(request.uri().query())?;
+    let name = namespace_name(&parts.uri)?;
+    let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(request.extensions())?;
+    let caller = auth::caller(&parts.extensions)?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     caller.check_prefix(if access.writes { "restore" } else { "dump" }, access, namespace, b"")?;
     caller.check_right(Right::Replicate)?;
@@ -167,8 +167,8 @@ pub(crate) fn parse_namespace_request(
 }
 
 /// Returns the name of the namespace in a request's path.
-pub(crate) fn namespace_name(request: &Request) -> Result<String> {
+pub(crate) fn namespace_name(uri: &Uri) -> Result<String> {
     let invalid_name =
         || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8");
-    text_segment(request.uri(), NAMESPACE_SEGMENT).ok_or_else(invalid_name)
+    text_segment(uri, NAMESPACE_SEGMENT).ok_or_else(invalid_name)
 }

@@ -46,7 +46,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let name = namespace_name(&request)?;
+    let name = namespace_name(request.uri())?;
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
@@ -68,7 +68,7 @@ async fn configure(
     request: Request,
     combine: fn(&NamespaceSettings, &Map<String, Value>) -> Value,
 ) -> ApiResult {
-    let name = namespace_name(&request)?;
+    let name = namespace_name(request.uri())?;
     let admin = AdminRequest::parse(&app.node, request.uri())?;
     let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
     let settings: Map<String, Value> = settings.0.into_iter().collect();
@@ -82,13 +82,13 @@ async fn configure(
     let change = |current: &NamespaceSettings| {
         request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())
     };
-    json(&admin.with_deadline(app.node.namespaces().configure(&name, db, change)).await?)
+    json(&admin.with_deadline(app.node.namespaces().configure(&name, db, change, admin.deadline)).await?)
 }
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let name = namespace_name(&request)?;
+    let name = namespace_name(request.uri())?;
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     json(&NamespaceDeleted { deleted: true, name })
 }

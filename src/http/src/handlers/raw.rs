@@ -1,7 +1,8 @@
 //! `/v1/raw/{ns}/{key}`: an entry as bytes with their content type.
 
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_common::config::read_consistency::Consistency;
@@ -25,9 +26,8 @@ const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// not run its scripts, which could steal the token of the console on the same origin.
 const SANDBOX: &str = "sandbox; default-src 'none'";
 
-pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    match read_key(&app, &parts).await? {
+pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+    match read_key(app, parts).await? {
         ReadOutcome::Response(response) => Ok(response),
         ReadOutcome::Entry(_, found, lease) => {
             let is_heavy = crate::response::is_heavy(&found.entry);
@@ -36,21 +36,20 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     }
 }
 
-pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let key_request = KeyRequest::parse(&app.node, &parts)?;
+pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
+    let key_request = KeyRequest::parse(&app.node, parts)?;
     let condition = etag::put_condition(&parts.headers)?;
     reject_content_encoding(&parts.headers)?;
     let expiry = expiry(&key_request.query, &parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
+    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
         return Ok(redirect);
     }
     let bytes = request_body::read(body, app.value_bytes_max(), key_request.deadline).await?;
     let mut value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
     if key_request.query.flag("keep_tags")? {
-        value.content = value.content.tagged(current_tags(&app, &key_request, condition).await?);
+        value.content = value.content.tagged(current_tags(app, &key_request, condition).await?);
     }
-    key_request.write(&app, WriteOperation::Set(value, expiry), condition).await
+    key_request.write(app, WriteOperation::Set(value, expiry), condition).await
 }
 
 /// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before

@@ -42,11 +42,12 @@ async fn execute(
     is_transaction: bool,
     parse: impl Fn(Value) -> Result<Vec<Vec<Bytes>>>,
 ) -> Result<Vec<Value>> {
-    let (parts, body) = request.into_parts();
+    let (parts, mut body) = request.into_parts();
     let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline(app.node.request_timeout())?;
     let caller = auth::caller(&parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, &mut body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
     let commands = parse(body)?;
     let redis = app.node.resp_bridge().redis();

@@ -4,7 +4,8 @@
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
 //! condition fails, the others still execute. With a stale `X-Quorate-Fence`, neither list executes.
 
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_auth::Caller;
@@ -62,16 +63,15 @@ struct TxnResponse {
     results: Vec<Box<RawValue>>,
 }
 
-pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
+pub(crate) async fn txn(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
     let query = Query::parse(parts.uri.query())?;
     let deadline = query.deadline(app.node.request_timeout())?;
     let caller = auth::caller(&parts.extensions)?;
     let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
-    let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
-    let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
-    let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
+    let compared = txn.compare.iter().map(|one| one.condition(app)).collect::<Result<_>>()?;
+    let then = operations(app, &caller, &query, &txn.then, txn.compare.len())?;
+    let otherwise = operations(app, &caller, &query, &txn.otherwise, txn.compare.len())?;
     let commands =
         |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
@@ -158,7 +158,7 @@ fn respond(
     let taken = if succeeded { then } else { otherwise };
     let results = taken.iter().zip(replies).map(|((target, command), reply)| match reply {
         Reply::Found(entry) => batch::read_item(target, meta, entry.as_deref()),
-        reply => batch::write_item(target, command, Ok(WriteOk { group, time_ms, reply })),
+        reply => batch::write_item(target, command, &WriteOk { group, time_ms, reply }),
     });
     let body = TxnResponse { succeeded, group, time_ms, results: results.collect::<Result<_>>()? };
     Ok((StatusCode::OK, meta.headers(), json(&body)?).into_response())

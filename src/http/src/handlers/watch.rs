@@ -1,19 +1,19 @@
 //! `GET /v1/watch/{ns}`: a namespace's change feed, as server-sent events.
 //!
-//! Each event id is a cursor. A client can resume on any node by sending the last id in `Last-Event-ID`.
+//! Each event id is a cursor, followed by the database number unless that is 0.
+//! A client can resume on any node by sending the last id in `Last-Event-ID`.
 
 use std::io::Write;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_auth::{Caller, KeyAccess, Now};
-use quorate_base::key::{Key, NamespaceId};
+use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
@@ -105,16 +105,18 @@ struct WatchStream {
     node: ClusterNode,
     caller: Caller,
     watcher: Watcher,
+    namespace: NamespaceId,
+    /// An epoch in which the name in the request meant `namespace`.
+    namespace_epoch: u64,
     received_at: Instant,
     /// When to close the stream, if the client set a duration.
     ends: Option<Instant>,
 }
 
-/// Starts an event stream. It ends when the node stops or the user changes.
-pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiResult {
+/// Starts an event stream. It ends when the node stops, the user changes or the namespace is deleted.
+pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
     let received_at = Instant::now();
-    let (parts, _) = request.into_parts();
-    let WatchRequest { namespace, watch, cursor, duration: within, deadline } = parse(&app.node, &parts)?;
+    let WatchRequest { namespace, watch, cursor, duration: within, deadline } = parse(&app.node, parts)?;
     let caller = auth::caller(&parts.extensions)?;
     match &watch.key {
         Some(key) => caller.check_key("get", KeyAccess::READ, key)?,
@@ -124,6 +126,9 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
     if app.node.storage().is_draining() {
         return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping").into());
     }
+    let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
+    let namespace_epoch =
+        app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;
     let mut watcher = app.node.watches().watch(watch, cursor);
     let late = || {
         Error::of_read(
@@ -133,7 +138,15 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
     };
     timeout_at(deadline, watcher.begin()).await.map_err(|_| late())?;
     let ends = within.map(|within| Instant::now() + within);
-    let stream = WatchStream { node: app.node.clone(), caller, watcher, received_at, ends };
+    let stream = WatchStream {
+        node: app.node.clone(),
+        caller,
+        watcher,
+        namespace,
+        namespace_epoch,
+        received_at,
+        ends,
+    };
     let body = Body::from_stream(stream::unfold(stream, |mut stream| async {
         let event = stream.next().await?;
         Some((Ok::<_, Error>(event), stream))
@@ -151,7 +164,8 @@ fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
     let key = key.map_err(|error| Error::of_read(ErrorKind::BadKey, error.to_string()))?;
     let header = parts.headers.get(LAST_EVENT_ID).map(HeaderValue::to_str).transpose();
     let header = header.map_err(|_| bad_request("Last-Event-ID is not a valid watch cursor"))?;
-    let cursor = header.or(query.get("after")).filter(|text| !text.is_empty()).map(str::parse).transpose()?;
+    let event_id = header.or(query.get("after")).filter(|text| !text.is_empty());
+    let cursor = event_id.map(|text| parse_event_id(text, namespace)).transpose()?;
     let watch = WatchSpec {
         namespace: Some(namespace),
         prefix: query.get("prefix").unwrap_or_default().into(),
@@ -166,6 +180,14 @@ fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
         duration: query.wait("for")?,
         deadline: query.deadline(node.request_timeout())?,
     })
+}
+
+/// Returns the cursor in an event id. If the name meant another namespace when the id was sent, this is a
+/// cursor of no cluster, from which a watch begins with a reset.
+fn parse_event_id(text: &str, namespace: NamespaceId) -> Result<WatchCursor> {
+    let (cursor, number) = text.split_once('.').unwrap_or((text, "0"));
+    let cursor = cursor.parse()?;
+    Ok(if number.parse() == Ok(namespace) { cursor } else { WatchCursor::default() })
 }
 
 fn bad_request(detail: &str) -> Error {
@@ -185,9 +207,25 @@ impl WatchStream {
             let next_check = now + WATCH_ENDS_WITHIN;
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
             let received_at = self.received_at;
-            let text =
-                self.watcher.next_text(|out, event, cursor| write_event(out, event, cursor, received_at));
-            if let Ok(text) = timeout_at(until, text).await {
+            let namespace = self.namespace;
+            let write =
+                |out: &mut _, event: &_, cursor: &_| write_event(out, event, cursor, namespace, received_at);
+            let text = timeout_at(until, self.watcher.next_text(write)).await;
+            // The check follows the events, which may already be those of the database's next namespace.
+            let deadline = Instant::now() + self.node.request_timeout();
+            if self
+                .node
+                .namespaces()
+                .is_deleted_since(namespace, self.namespace_epoch, deadline)
+                .await
+                .ok()?
+            {
+                self.ends = Some(now);
+                let mut reset = Vec::new();
+                write(&mut reset, &WatchEvent::Reset, &WatchCursor::default()).ok()?;
+                return Some(reset.into());
+            }
+            if let Ok(text) = text {
                 return text
                     .inspect_err(|error| tracing::error!(%error, "failed to serialise a change event"))
                     .ok();
@@ -212,9 +250,14 @@ fn write_event(
     out: &mut Vec<u8>,
     event: &WatchEvent,
     cursor: &WatchCursor,
+    namespace: NamespaceId,
     received_at: Instant,
 ) -> serde_json::Result<()> {
-    write!(out, "event: {}\nid: {cursor}\ndata: ", name(event)).map_err(serde_json::Error::io)?;
+    write!(out, "event: {}\nid: {cursor}", name(event)).map_err(serde_json::Error::io)?;
+    if namespace != DEFAULT_NAMESPACE {
+        write!(out, ".{namespace}").map_err(serde_json::Error::io)?;
+    }
+    out.extend(b"\ndata: ");
     match event {
         WatchEvent::Changed(delivered) => write_change(out, delivered)?,
         WatchEvent::Progress(known) => {

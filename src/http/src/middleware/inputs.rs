@@ -88,8 +88,10 @@ impl Inputs {
     }
 
     /// Checks that a body has no content. Many clients send `{}` with a `POST` that has no arguments.
-    async fn check_empty(&self, body: Body, query: &Query) -> Result<()> {
-        match request_body::read(body, EMPTY_BODY_BYTES_MAX, query.deadline(REQUEST_TIMEOUT_DEFAULT)?).await {
+    async fn check_empty(&self, mut body: Body, query: &Query) -> Result<()> {
+        match request_body::read(&mut body, EMPTY_BODY_BYTES_MAX, query.deadline(REQUEST_TIMEOUT_DEFAULT)?)
+            .await
+        {
             Ok(text) if matches!(text.trim_ascii(), b"" | b"{}") => Ok(()),
             Err(error) if error.kind != ErrorKind::TooLarge => Err(error),
             _ if self.accepts_header("if-match") => Err(bad_request(

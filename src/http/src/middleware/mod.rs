@@ -18,7 +18,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_common::error::Error;
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
 use tower::ServiceExt as _;
@@ -58,15 +58,7 @@ impl InstrumentedRouter {
                 Ok(()) => self.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
             }
         };
-        let known_names = self.node.as_ref().map(|node| (node.namespaces(), node.namespaces().known_names()));
         let (mut response, stats, key) = trace::with_context(recorder, handler).await;
-        // Handlers resolve names without waiting, in the node's own copy of the cluster metadata.
-        if response.extensions().get::<Error>().is_some_and(|error| error.kind == ErrorKind::UnknownNamespace)
-            && let Some((namespaces, known_names)) = known_names
-            && let Err(error) = Box::pin(namespaces.check_current(known_names)).await
-        {
-            response = problem::ApiError(error).into_response();
-        }
         if let Some(error) = response.extensions_mut().remove::<Error>() {
             let error = if is_read { error.without_outcome() } else { error };
             if response.status() == StatusCode::INTERNAL_SERVER_ERROR {

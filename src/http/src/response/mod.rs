@@ -216,7 +216,9 @@ pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::InvalidArgument(_)
         | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
         Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
-        Rejection::TooMany | Rejection::NotAdmitted => ErrorKind::QueueFull,
+        Rejection::TooMany | Rejection::NotAdmitted | Rejection::NamespaceMismatch { .. } => {
+            ErrorKind::QueueFull
+        }
         Rejection::NotOwner => ErrorKind::Moving,
         Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
     };

@@ -1,6 +1,7 @@
 //! `quorate backup`: creates, lists, verifies, schedules and restores backups in a directory or an S3 bucket.
 
 mod capacity;
+mod census;
 mod exact;
 mod selection;
 
@@ -36,6 +37,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use self::capacity::Demand;
+use self::census::Census;
 use self::exact::{ExactRestore, KeyIndex, describe, is_lock};
 use self::selection::BackupSelection;
 use crate::bulk_writer::KeySender;
@@ -338,8 +340,10 @@ async fn verify(
     storage: &BackupStorage,
     selection: BackupSelection,
 ) -> Result<(), Failure> {
-    let OpenBackup { name, keys, .. } = open(storage, selection, None).await?;
-    let count = check(keys, session.output.format, |_| {}).await?;
+    let OpenBackup { name, head, keys } = open(storage, selection, None).await?;
+    let mut census = Census::default();
+    let count = check(keys, session.output.format, |copied| census.add(copied)).await?;
+    census.check_described(&namespace_names(&head, None)?)?;
     let json = json!({ "name": name, "intact": true, "keys": count });
     Ok(session.output.result(&format!("{name} is intact: {}", plural(count, "key")), &json)?)
 }
@@ -373,10 +377,12 @@ async fn restore(
     let OpenBackup { name, head, keys } = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
     let mut total = 0;
+    let mut census = Census::default();
     let mut index = KeyIndex::default();
     let mut demand = Demand::new(if options.keep_ttl { head.taken_ms } else { wall_ms() });
     // Verify the entire backup first, so that a corrupt one changes nothing.
-    check(keys, format, |copied| {
+    let in_file = check(keys, format, |copied| {
+        census.add(copied);
         if names.contains_key(&copied.key.namespace()) && !is_lock(copied) {
             total += 1;
             if options.exact {
@@ -386,6 +392,9 @@ async fn restore(
         }
     })
     .await?;
+    if only.is_none() {
+        census.check_described(&names)?;
+    }
     let target = ImportTarget { client: session.client.inner() };
     if options.exact {
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
@@ -429,6 +438,9 @@ async fn restore(
     counts.written -= deletes.written;
     counts.expired -= deletes.expired;
     counts.deleted = options.exact.then_some(deletes.written);
+    let unselected: u64 = census.outside(&names).map(|(_, keys)| keys).sum();
+    counts.unselected = Some(unselected).filter(|keys| *keys > 0);
+    counts.locks = Some(in_file - unselected - total).filter(|locks| *locks > 0);
     print_result(&mut session, counts, false, None, started)
 }
 

@@ -203,7 +203,10 @@ async fn load(node: &ClusterNode, files: &RedisFiles, policy: EvictionPolicy) ->
     Loader::new(node, files.has_commands).load(&files.paths).await?;
     let namespaces = node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
     let changes = SettingChanges::from([(EVICTION_POLICY.to_owned(), Some(policy.name().to_owned()))]);
-    node.settings().change(&changes, TinyMemory::Refused).await.map_err(failed)?;
+    node.settings()
+        .change(&changes, TinyMemory::Refused, Instant::now() + FIRST_START_TIMEOUT)
+        .await
+        .map_err(failed)?;
     Ok((namespaces.iter().map(|view| view.keys).sum(), namespaces.iter().map(|view| view.bytes).sum()))
 }
 

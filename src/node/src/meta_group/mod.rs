@@ -1,6 +1,7 @@
 //! The keys of the meta group: the cluster metadata, namespaces, users, scripts and function libraries.
 
 pub mod functions;
+pub(crate) mod name_resolution;
 pub mod namespaces;
 pub(crate) mod scripts;
 pub mod store;

@@ -1,4 +1,5 @@
-//! Creating, updating and removing namespaces. Their settings are part of the cluster metadata.
+//! Creating, updating and removing namespaces. A change is committed to the cluster metadata, and then sent
+//! to every data group (`docs/design/metadata.md`).
 //!
 //! A namespace's id is its Redis database number, and token rules store that number. The numbers below
 //! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with
@@ -8,22 +9,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_auth::{Selector, User};
-use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_base::GroupId;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_base::limits::NAMESPACE_CATALOG_BYTES_MAX;
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
-use quorate_state::map::TtlPolicies;
-use tokio::time::Instant;
+use quorate_state::map::ValuePart;
+use tokio::time::{Instant, timeout_at};
 
-use crate::Scope;
 use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
-use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use crate::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::meta_group::functions::Functions;
+use crate::meta_group::name_resolution::NameResolution;
 use crate::meta_group::store::{MetadataChange, MetadataStore};
 use crate::meta_group::users::Users;
 use crate::metadata::ClusterMetadata;
 use crate::reads::KeyCount;
 use crate::requests::Requests;
+use crate::routing::wait_deadline;
+use crate::{Consistency, Read, Scope};
 
 const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
 
@@ -34,10 +39,6 @@ pub struct Namespaces {
     users: Arc<Users>,
     functions: Arc<Functions>,
 }
-
-/// The namespace names that a node knew at one time. They may lag behind the cluster's.
-#[derive(Debug)]
-pub struct KnownNames(Option<Arc<ClusterMetadata>>);
 
 impl Namespaces {
     pub(crate) fn new(
@@ -55,7 +56,7 @@ impl Namespaces {
     /// As for [`Node::count`](crate::Node::count), because the keys of all groups are counted.
     pub async fn list(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
         let counts = self.requests.reader.count(Scope::All, deadline).await?;
-        let metadata = self.requests.router.require_metadata().map_err(Error::without_outcome)?;
+        let metadata = self.catch_up_with_groups(deadline).await?;
         let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
         let ids: BTreeSet<NamespaceId> = ids.copied().collect();
         Ok(ids
@@ -64,8 +65,14 @@ impl Namespaces {
             .collect())
     }
 
-    /// Updates a namespace's settings, creating it if the name is new. Returns the settings once they are in
-    /// effect on this node.
+    /// Returns the local copy of the metadata, once it has every change that a read has found in a group.
+    async fn catch_up_with_groups(&self, deadline: Instant) -> Result<Arc<ClusterMetadata>> {
+        let router = &self.requests.router;
+        let caught_up = router.await_namespace_epoch(router.metadata.reported_epoch(), deadline).await;
+        caught_up.and_then(|()| router.require_metadata()).map_err(Error::without_outcome)
+    }
+
+    /// Updates a namespace's settings, creating it if the name is new. Returns once every group has them.
     ///
     /// # Errors
     /// As for [`Self::configure`].
@@ -73,13 +80,13 @@ impl Namespaces {
         &self,
         name: &str,
         change: impl Fn(&mut NamespaceSettings),
-    ) -> Result<NamespaceSettings> {
-        let changed = self.configure(name, None, |current| {
+    ) -> Result<NamespaceConfig> {
+        let change = |current: &NamespaceSettings| {
             let mut settings = current.clone();
             change(&mut settings);
             Ok(settings)
-        });
-        Ok(changed.await?.settings)
+        };
+        self.configure(name, None, change, Instant::now() + self.requests.router.request_timeout()).await
     }
 
     /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is
@@ -88,30 +95,24 @@ impl Namespaces {
     /// # Errors
     /// The error of `change`; `invalid-value` if the name, the database number or the new settings are
     /// invalid; `conflict` if the name cannot be given to that database, or no database is free. Nothing
-    /// changes in these cases. Otherwise as for [`MetadataStore::update`].
+    /// changes in these cases. Otherwise as for [`MetadataStore::update`] and [`Self::complete_changes`].
     pub async fn configure(
         &self,
         name: &str,
         db: Option<NamespaceId>,
         change: impl Fn(&NamespaceSettings) -> Result<NamespaceSettings>,
+        deadline: Instant,
     ) -> Result<NamespaceConfig> {
         let changed = self.metadata.update(|metadata| {
             let db = resolve(metadata, name, db)?;
             let settings = change(metadata.settings.entry(db).or_default())?;
             settings.check().map_err(|error| invalid_value(error.to_string()))?;
             metadata.settings.insert(db, settings.clone());
+            check_catalog_size(metadata)?;
             Ok(MetadataChange::Write(NamespaceConfig { name: display_name(metadata, db), db, settings }))
         });
         let config = changed.await?;
-        let mut seen = self.metadata.subscribe();
-        let knows = |metadata: &Option<Arc<ClusterMetadata>>| {
-            metadata.as_ref().is_some_and(|metadata| {
-                metadata.namespace(name) == Some(config.db)
-                    && metadata.settings.get(&config.db) == Some(&config.settings)
-            })
-        };
-        // A timeout is harmless: the local replica lags, or the settings have already changed again.
-        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(knows)).await;
+        self.complete_changes(deadline).await?;
         Ok(config)
     }
 
@@ -119,34 +120,28 @@ impl Namespaces {
     ///
     /// # Errors
     /// `unknown-namespace`, `invalid-value` for `default`, or `conflict` if a user's rules refer to a
-    /// database that can be used again. None of these is applied. If a group is unavailable after the removal
-    /// has begun, the outcome is unknown. Repeat the removal then, with the database number if the name is
-    /// already gone.
+    /// database that can be used again. None of these is applied. Otherwise as for [`MetadataStore::update`]
+    /// and [`Self::complete_changes`].
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
-        // The local copy may be stale, and the name's former database may belong to another namespace by now.
-        let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
-        // A deleted number is accepted, so that the keys left by an interrupted removal can be removed.
+        let before = self.metadata.read_for_update().await?;
+        // A deleted number is accepted, so that a client can wait for an interrupted removal.
         let deleted =
-            || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..metadata.databases()).contains(id));
-        let id = metadata.namespace(name).or_else(deleted).ok_or_else(unknown)?;
+            || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..before.databases()).contains(id));
+        let id = before.namespace(name).or_else(deleted).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
             return Err(invalid_value("the namespace `default` always exists"));
         }
-        if id < NUMBERED_NAMESPACES && metadata.namespace_name(id).is_some() {
+        if id < NUMBERED_NAMESPACES && before.namespace_name(id).is_some() {
             self.check_no_user_refers_to(id).await?;
         }
-        self.requests.flush(Some(id), Scope::All, deadline).await?;
-        let removed = self.metadata.modify(|metadata| {
-            metadata.settings.remove(&id);
-            metadata.namespaces.retain(|_, other| *other != id);
+        let removed = self.metadata.update(|metadata| {
+            // After a concurrent removal, the database may belong to another namespace.
+            let is_same = metadata.namespace_epochs.deleted_at(id) == before.namespace_epochs.deleted_at(id);
+            let exists = is_same && metadata.has_database(id);
+            metadata.delete_namespace(id);
+            Ok(MetadataChange::write_if(exists, ()))
         });
-        removed.await.map_err(partly_applied)?;
-        let mut seen = self.metadata.subscribe();
-        let is_gone = |metadata: &Option<Arc<ClusterMetadata>>| {
-            metadata.as_ref().is_some_and(|metadata| !metadata.settings.contains_key(&id))
-        };
-        // A timeout is harmless: the local replica lags, or the database has new settings already.
-        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(is_gone)).await;
+        removed.await?;
         if id >= NUMBERED_NAMESPACES {
             let cleared = self.functions.update(|libraries| {
                 libraries.clear(id);
@@ -154,8 +149,27 @@ impl Namespaces {
             });
             cleared.await.map_err(partly_applied)??;
         }
-        // Flush again: keys may have been written before the namespace's name was removed.
-        self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
+        self.complete_changes(deadline).await
+    }
+
+    /// Returns once this node and every data group have the changes that the meta group has committed.
+    ///
+    /// # Errors
+    /// With an unknown outcome, if the meta group cannot be read or some groups are unavailable. The error
+    /// names those groups. Their leaders complete the changes later.
+    pub async fn complete_changes(&self, deadline: Instant) -> Result<()> {
+        let metadata = self.metadata.refresh().await.map_err(partly_applied)?;
+        let groups: Vec<GroupId> = metadata.groups.keys().copied().collect();
+        // The reply must leave before the deadline, at which the caller would replace it with a timeout.
+        self.requests.send_namespaces(&metadata, &groups, wait_deadline(deadline)).await.map_err(|error| {
+            Error {
+                detail: format!(
+                    "the change is recorded and will complete automatically, but {}",
+                    error.detail
+                ),
+                ..partly_applied(error)
+            }
+        })
     }
 
     /// A database outlives its name and can be used again, so a remaining rule would cover the next user's
@@ -176,33 +190,32 @@ impl Namespaces {
         )))
     }
 
-    /// Returns the names in the local copy of the cluster metadata, for [`Self::check_current`].
-    pub fn known_names(&self) -> KnownNames {
-        KnownNames(self.metadata.get())
+    /// Begins a request that refers to namespaces by name.
+    pub fn resolution(&self) -> NameResolution<'_> {
+        NameResolution::new(&self.metadata)
     }
 
-    /// Checks that a name which is missing from `known` does not exist. It may have been created through
-    /// another node, before this node learned of it.
+    /// Confirms the namespace of a key with the key's group, for a request that makes no ordinary read.
+    /// Returns a namespace epoch for [`Self::is_deleted_since`].
     ///
     /// # Errors
-    /// `not-ready` if `known` was stale, once this node has caught up. The error of the read without a
-    /// quorum.
-    pub async fn check_current(&self, known: KnownNames) -> Result<()> {
-        let (current, _) = self.metadata.read().await.map_err(nothing_written)?;
-        let has_all = |local: &Option<Arc<ClusterMetadata>>| {
-            let has = |name| local.as_ref().is_some_and(|local| local.namespaces.contains_key(name));
-            current.namespaces.keys().all(has)
-        };
-        if has_all(&known.0) {
-            return Ok(());
+    /// As for [`Node::read`](crate::Node::read).
+    pub async fn confirm(&self, key: &Key, deadline: Instant) -> Result<u64> {
+        let epoch = self.requests.router.metadata.namespace_epoch();
+        if key.namespace() != DEFAULT_NAMESPACE {
+            let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnixTime);
+            self.requests.reader.read_many(&[read], deadline).await.swap_remove(0)?;
         }
-        let mut seen = self.metadata.subscribe();
-        // A timeout is harmless: the client's next attempt is checked again.
-        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(has_all)).await;
-        Err(Error::not_applied(
-            ErrorKind::NotReady,
-            "this node had not learned of a new namespace yet; try again",
-        ))
+        Ok(epoch)
+    }
+
+    /// Returns whether a namespace was deleted after an epoch, in any state that this node has read so far.
+    ///
+    /// # Errors
+    /// `timeout` if a group is ahead of this node's metadata, and no peer sends newer metadata in time.
+    pub async fn is_deleted_since(&self, id: NamespaceId, epoch: u64, deadline: Instant) -> Result<bool> {
+        Ok(id != DEFAULT_NAMESPACE
+            && self.catch_up_with_groups(deadline).await?.namespace_epochs.deleted_at(id) > epoch)
     }
 
     /// Waits until this node knows database `id`, if the meta group has assigned that number through another
@@ -211,19 +224,9 @@ impl Namespaces {
     /// Without a quorum the wait ends by `deadline`, and the local copy of the cluster metadata may still be
     /// stale.
     pub async fn catch_up_to_database(&self, id: NamespaceId, deadline: Instant) {
-        if !(self.databases()..DATABASES_MAX).contains(&id) {
-            return;
+        if (self.databases()..DATABASES_MAX).contains(&id) {
+            let _ = timeout_at(deadline, self.metadata.refresh()).await;
         }
-        let Ok(Ok((current, _))) = tokio::time::timeout_at(deadline, self.metadata.read()).await else {
-            return;
-        };
-        if !current.has_database(id) {
-            return;
-        }
-        let mut seen = self.metadata.subscribe();
-        let knows =
-            |local: &Option<Arc<ClusterMetadata>>| local.as_ref().is_some_and(|local| id < local.databases());
-        let _ = tokio::time::timeout_at(deadline, seen.wait_for(knows)).await;
     }
 
     /// Returns the number of databases, from the local copy of the cluster metadata.
@@ -256,11 +259,6 @@ impl Namespaces {
     /// Returns whether any namespace publishes keyspace events.
     pub fn has_keyspace_events(&self) -> bool {
         self.metadata.get().is_some_and(|metadata| metadata.has_keyspace_events())
-    }
-
-    /// Returns the TTL policy of each namespace, from the local copy of the cluster metadata.
-    pub fn ttl_policies(&self) -> TtlPolicies {
-        self.metadata.get().map(|metadata| metadata.ttl_policies()).unwrap_or_default()
     }
 }
 
@@ -314,6 +312,17 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
     metadata.namespaces.insert(name.to_owned(), id);
     metadata.settings.entry(id).or_default();
     Ok(id)
+}
+
+fn check_catalog_size(metadata: &ClusterMetadata) -> Result<()> {
+    let bytes = metadata.namespace_table().catalog.len();
+    if bytes <= NAMESPACE_CATALOG_BYTES_MAX {
+        return Ok(());
+    }
+    Err(conflict(format!(
+        "the names and settings of all namespaces would take {bytes} bytes, and the limit is \
+         {NAMESPACE_CATALOG_BYTES_MAX}; delete namespaces, or shorten the URLs of their loaders"
+    )))
 }
 
 fn unknown() -> Error {

@@ -2,22 +2,28 @@
 
 use std::sync::Arc;
 
-use quorate_base::GroupId;
+use bytes::Bytes;
+use quorate_base::codec::{Decoder, put_value};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Batch, Group, GroupQuery, LeadershipProof};
+use quorate_group::{Batch, Group, GroupQuery, LeadershipProof, wire};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::errors::nothing_written;
-use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
+use crate::limits::{
+    META_CONFLICTS_MAX, META_POLL, META_TIMEOUT, METADATA_APPLY_TIMEOUT, METADATA_FETCH_TIMEOUT, ROUTE_PAUSE,
+};
 use crate::metadata::local_copy::MetadataReceiver;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::requests::Requests;
+use crate::rpc;
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
 
@@ -58,11 +64,32 @@ impl<T> MetadataChange<T> {
 pub struct MetadataStore {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
+    /// The stored form of the local copy.
+    published: watch::Sender<StoredMetadata>,
+    /// The newest version that has arrived from another node, for [`Self::follow`] to publish.
+    fetched: watch::Sender<StoredMetadata>,
+    /// Makes the local copy stop following the local replica, as if its disk were stuck.
+    #[cfg(feature = "testing")]
+    pub ignores_replica: std::sync::atomic::AtomicBool,
+}
+
+/// A committed version of the metadata. The default has version 0, and stands for none.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct StoredMetadata {
+    version: u64,
+    json: Bytes,
 }
 
 impl MetadataStore {
     pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>) -> Self {
-        Self { storage, requests }
+        Self {
+            storage,
+            requests,
+            published: watch::Sender::default(),
+            fetched: watch::Sender::default(),
+            #[cfg(feature = "testing")]
+            ignores_replica: false.into(),
+        }
     }
 
     /// Reads the current metadata and its version, linearizably.
@@ -71,10 +98,27 @@ impl MetadataStore {
     /// `no-leader` or `queue-full` if the meta group cannot be read in time, `not-ready` if the cluster is
     /// still being formed, or `internal` if the metadata cannot be parsed.
     pub async fn read(&self) -> Result<(ClusterMetadata, u64)> {
-        let entry = self.read_entry(key()).await?;
-        let entry =
-            entry.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the cluster is being formed"))?;
+        let entry = self.read_entry(key()).await?.ok_or_else(not_formed)?;
         Ok((parse(&entry)?, entry.version))
+    }
+
+    /// Makes the local copy contain every change that was committed before the call, and returns it. This
+    /// works even if the local replica of the meta group is stuck.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub async fn refresh(&self) -> Result<Arc<ClusterMetadata>> {
+        let current = self.read_part(key(), ValuePart::Metadata).await?.ok_or_else(not_formed)?;
+        if self.published.borrow().version < current.version {
+            let entry = self.read_entry(key()).await?.ok_or_else(not_formed)?;
+            self.offer(StoredMetadata { version: entry.version, json: entry.value });
+            let mut published = self.published.subscribe();
+            let is_current = |published: &StoredMetadata| published.version >= current.version;
+            if timeout(METADATA_APPLY_TIMEOUT, published.wait_for(is_current)).await.is_err() {
+                return Err(self.requests.router.no_metadata());
+            }
+        }
+        self.requests.router.require_metadata()
     }
 
     /// Like [`Self::read`], and then confirms that this node leads `group`.
@@ -116,10 +160,12 @@ impl MetadataStore {
     ) -> Result<T> {
         for _ in 0..META_CONFLICTS_MAX {
             let (mut metadata, version) = self.read().await.map_err(nothing_written)?;
+            let namespaces_before = metadata.namespace_catalog();
             let value = match change(&mut metadata)? {
                 MetadataChange::Keep(value) => return Ok(value),
                 MetadataChange::Write(value) => value,
             };
+            metadata.record_namespace_changes(&namespaces_before);
             if self.write(&metadata, Condition::Version(version)).await? {
                 return Ok(value);
             }
@@ -142,7 +188,8 @@ impl MetadataStore {
         .await
     }
 
-    /// Replaces the metadata. Returns `false` if the condition is not met.
+    /// Replaces the metadata. Returns `false` if the condition is not met. Namespaces must be changed with
+    /// [`Self::update`] instead, which advances their epochs.
     ///
     /// # Errors
     /// `no-leader` or `queue-full`, not applied, if no leader of the meta group accepts the write in time.
@@ -176,43 +223,103 @@ impl MetadataStore {
         reply.ok_or_else(|| Error::internal("the meta group sent no reply"))
     }
 
-    /// Background task that watches the local meta group replica and publishes each new version of the
-    /// metadata. The stored user registry is passed to `on_users` whenever the replica changes. `on_metadata`
-    /// gets each version before anything else can see it.
+    /// Background task that publishes each new version of the metadata, from the local replica of the meta
+    /// group or from another node. The stored user registry is passed to `on_users` whenever the replica
+    /// changes. `on_metadata` gets each version before anything else can see it.
     pub async fn follow(
         self: Arc<Self>,
         on_users: impl Fn(Option<Lookup>),
         on_metadata: impl Fn(&ClusterMetadata),
     ) {
-        let mut seen = 0;
+        let publish_fetched = async {
+            let mut fetched = self.fetched.subscribe();
+            fetched.mark_changed();
+            while fetched.changed().await.is_ok() {
+                let stored = fetched.borrow_and_update().clone();
+                self.publish(stored, &on_metadata);
+            }
+        };
+        tokio::join!(self.follow_replica(on_users, &on_metadata), self.fetch_on_request(), publish_fetched);
+    }
+
+    async fn follow_replica(
+        &self,
+        on_users: impl Fn(Option<Lookup>),
+        on_metadata: impl Fn(&ClusterMetadata),
+    ) {
         loop {
             let Some(meta) = self.storage.replicas.get(META_GROUP) else {
-                tokio::time::sleep(META_POLL).await;
+                sleep(META_POLL).await;
                 continue;
             };
             let mut found = meta.reads().read_stale(&query_keys([key(), users_key()])).into_lookups();
             let metadata = found.next();
+            #[cfg(feature = "testing")]
+            let metadata =
+                metadata.filter(|_| !self.ignores_replica.load(std::sync::atomic::Ordering::Relaxed));
             let users = found.next();
             on_users(users);
-            if let Some(Lookup::Hit(entry)) = metadata
-                && entry.version != seen
-            {
-                seen = entry.version;
-                match parse::<ClusterMetadata>(&entry) {
-                    // It predates a recovery. Without metadata the node serves nothing, so no client can use
-                    // a slot that still has two owners.
-                    Ok(metadata) if self.storage.cluster_id().is_some_and(|id| id != metadata.cluster_id) => {
-                    }
-                    Ok(metadata) => {
-                        on_metadata(&metadata);
-                        self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
-                        self.requests.router.metadata.set(metadata);
-                    }
-                    Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
-                }
+            if let Some(Lookup::Hit(entry)) = metadata {
+                self.publish(StoredMetadata { version: entry.version, json: entry.value }, &on_metadata);
             }
             meta.content_changed().await;
         }
+    }
+
+    /// Replaces the local copy, which never goes back to an older version.
+    fn publish(&self, stored: StoredMetadata, on_metadata: impl Fn(&ClusterMetadata)) {
+        if stored.version <= self.published.borrow().version {
+            return;
+        }
+        match serde_json::from_slice::<ClusterMetadata>(&stored.json) {
+            // It predates a recovery. Without metadata the node serves nothing, so no client can use a slot
+            // that still has two owners.
+            Ok(metadata) if self.storage.cluster_id().is_some_and(|id| id != metadata.cluster_id) => {}
+            Ok(metadata) => {
+                on_metadata(&metadata);
+                self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
+                self.requests.router.metadata.set(metadata);
+                self.published.send_replace(stored);
+            }
+            Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
+        }
+    }
+
+    fn offer(&self, stored: StoredMetadata) {
+        self.fetched.send_if_modified(|newest| {
+            let is_newer = stored.version > newest.version;
+            if is_newer {
+                *newest = stored;
+            }
+            is_newer
+        });
+    }
+
+    /// Queries a peer for its copy whenever a request suspects that the local one is old. Any copy is a
+    /// committed version, so this needs no quorum. The peers are tried in rotation.
+    async fn fetch_on_request(&self) {
+        let router = &self.requests.router;
+        for attempt in self.storage.id as usize.. {
+            router.metadata.fetch_requested().await;
+            let Some(metadata) = self.get() else { continue };
+            let is_candidate = |node: &NodeId| *node != self.storage.id && !router.is_unresponsive(*node);
+            let peers: Vec<NodeId> = metadata.nodes.keys().copied().filter(is_candidate).collect();
+            let Some(&peer) = peers.get(attempt % peers.len().max(1)) else { continue };
+            let request = wire::encode(|out| put_value(out, &self.published.borrow().version));
+            let within = router.with_round_trips(METADATA_FETCH_TIMEOUT);
+            if let Ok(response) = router.call_unless_failed(peer, rpc::METADATA, request, within).await
+                && let Ok(Some(stored)) = wire::decode(response, Decoder::value)
+            {
+                self.offer(stored);
+            }
+            sleep(ROUTE_PAUSE).await;
+        }
+    }
+
+    /// Responds to [`rpc::METADATA`].
+    pub(crate) fn serve_copy(&self, known_version: u64) -> Bytes {
+        let newer = Some(self.published.borrow().clone()).filter(|own| own.version > known_version);
+        wire::encode(|out| put_value(out, &newer))
     }
 
     /// Checks that the local copy of the metadata has this group.
@@ -233,7 +340,7 @@ impl MetadataStore {
         Ok(self.read().await.map_err(nothing_written)?.0)
     }
 
-    /// Returns the local copy of the cluster metadata, which may be slightly stale.
+    /// Returns the local copy of the cluster metadata, which may be arbitrarily old.
     pub fn get(&self) -> Option<Arc<ClusterMetadata>> {
         self.requests.router.metadata()
     }
@@ -260,6 +367,10 @@ pub(super) fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
     serde_json::from_slice(&entry.value).map_err(|error| {
         Error::not_applied(ErrorKind::Internal, format!("failed to parse the cluster metadata: {error}"))
     })
+}
+
+fn not_formed() -> Error {
+    Error::not_applied(ErrorKind::NotReady, "the cluster is being formed")
 }
 
 fn query_keys<const N: usize>(keys: [Key; N]) -> GroupQuery {

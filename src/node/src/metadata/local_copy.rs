@@ -1,23 +1,27 @@
 //! This node's copy of the cluster metadata. Every request reads it, so reading takes no lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::ClusterMetadata;
 
 /// Receives the local copy of the cluster metadata, which is `None` until the first one arrives.
 pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>;
 
-/// The newest cluster metadata that this node has seen. It may be slightly stale.
+/// The newest cluster metadata that this node has seen. It may be arbitrarily old, so it is only a hint
+/// (`docs/design/metadata.md`).
 #[derive(Default)]
 pub(crate) struct LocalMetadata {
     current: ArcSwapOption<ClusterMetadata>,
     /// A copy of `namespaces_created`, which every Redis request needs.
     namespaces_created: AtomicU16,
     changes: watch::Sender<Option<Arc<ClusterMetadata>>>,
+    /// The highest namespace epoch that a group or another node has reported.
+    reported_epoch: AtomicU64,
+    fetch_requested: Notify,
 }
 
 impl LocalMetadata {
@@ -35,6 +39,32 @@ impl LocalMetadata {
     #[inline]
     pub(crate) fn namespaces_created(&self) -> u16 {
         self.namespaces_created.load(Ordering::Acquire)
+    }
+
+    /// Returns the latest namespace epoch of the copy, or 0 if there is no copy.
+    pub(crate) fn namespace_epoch(&self) -> u64 {
+        self.with(|metadata| metadata.namespace_epochs.latest()).unwrap_or(0)
+    }
+
+    pub(crate) fn reported_epoch(&self) -> u64 {
+        self.reported_epoch.load(Ordering::Acquire)
+    }
+
+    /// Records that a namespace epoch exists, and requests the metadata if the copy lacks it.
+    pub(crate) fn report_epoch(&self, epoch: u64) {
+        if epoch > self.namespace_epoch() {
+            self.reported_epoch.fetch_max(epoch, Ordering::AcqRel);
+            self.request_fetch();
+        }
+    }
+
+    /// Makes the node query a peer for newer metadata. Concurrent requests share one query.
+    pub(crate) fn request_fetch(&self) {
+        self.fetch_requested.notify_one();
+    }
+
+    pub(crate) async fn fetch_requested(&self) {
+        self.fetch_requested.notified().await;
     }
 
     pub(crate) fn subscribe(&self) -> MetadataReceiver {

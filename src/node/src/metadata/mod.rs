@@ -17,9 +17,11 @@ use quorate_common::api_types::{ConsistencyView, GroupView, NodeSpec, Operation,
 use quorate_common::config::online::Overrides;
 use quorate_common::error::Result;
 use quorate_common::health::GroupHealth;
-use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
+use quorate_common::namespace::{
+    EvictionPolicy, KeyspaceEventFlags, NamespaceCatalog, NamespaceSettings, ReplicationMode,
+};
 use quorate_state::command::AssignSlots;
-use quorate_state::map::{SlotSet, TtlPolicies};
+use quorate_state::map::{NamespaceEpochs, NamespaceTable, SlotSet, TtlPolicies};
 use quorate_util::clock::wall_ms;
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
@@ -35,8 +37,6 @@ const REPLICA_ADDITION_KINDS: [&str; 2] = ["add-voter", "add-learner"];
 
 /// The group that stores the cluster metadata, and no keys of clients.
 pub const META_GROUP: GroupId = 0;
-/// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
-pub const STAMPS: &str = ".mirror";
 
 /// The parameters that a cluster is bootstrapped with. Every initial node derives the same initial state
 /// from them.
@@ -130,6 +130,8 @@ pub struct ClusterMetadata {
     pub settings: BTreeMap<NamespaceId, NamespaceSettings>,
     /// How many database numbers from [`NUMBERED_NAMESPACES`] up have been assigned. They are never reused.
     pub namespaces_created: u16,
+    /// When each namespace has changed.
+    pub namespace_epochs: NamespaceEpochs,
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupSchedule>,
@@ -203,6 +205,7 @@ impl BootstrapPlan {
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
             namespaces_created: 0,
+            namespace_epochs: NamespaceEpochs::initial(),
             backups: None,
             sentinel_master: self
                 .initial_nodes
@@ -254,6 +257,56 @@ impl ClusterMetadata {
 
     pub(crate) fn namespace_name(&self, id: NamespaceId) -> Option<&str> {
         self.namespaces.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
+    }
+
+    pub(crate) fn namespace_catalog(&self) -> NamespaceCatalog {
+        NamespaceCatalog {
+            names: self.namespaces.clone(),
+            settings: self.settings.clone(),
+            created: self.namespaces_created,
+        }
+    }
+
+    /// Returns the namespaces in the form in which data groups store them.
+    pub fn namespace_table(&self) -> NamespaceTable {
+        self.namespace_catalog().to_table(self.namespace_epochs.clone())
+    }
+
+    /// Replaces the namespaces with those of a group if they are newer, which they can be after the meta
+    /// group has lost entries.
+    ///
+    /// # Errors
+    /// If the table is malformed. Nothing changes then.
+    pub fn recover_namespaces(&mut self, table: &NamespaceTable) -> serde_json::Result<()> {
+        if table.epochs.latest() > self.namespace_epochs.latest() {
+            let catalog = NamespaceCatalog::from_table(table)?;
+            self.namespaces = catalog.names;
+            self.settings = catalog.settings;
+            self.namespaces_created = catalog.created;
+            self.namespace_epochs = table.epochs.clone();
+        }
+        Ok(())
+    }
+
+    /// Begins an epoch for each namespace that has a name or settings that it did not have `before`.
+    pub(crate) fn record_namespace_changes(&mut self, before: &NamespaceCatalog) {
+        for (name, id) in &self.namespaces {
+            if before.names.get(name) != Some(id) {
+                self.namespace_epochs.record_change(*id);
+            }
+        }
+        for (id, settings) in &self.settings {
+            if before.settings.get(id) != Some(settings) {
+                self.namespace_epochs.record_change(*id);
+            }
+        }
+    }
+
+    /// Removes a namespace's name and settings. Each group removes its keys when it learns of that.
+    pub(crate) fn delete_namespace(&mut self, id: NamespaceId) {
+        self.settings.remove(&id);
+        self.namespaces.retain(|_, other| *other != id);
+        self.namespace_epochs.record_deletion(id);
     }
 
     /// Returns a namespace's eviction policy, or else that of the default namespace.

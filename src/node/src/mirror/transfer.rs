@@ -312,6 +312,7 @@ impl Mirror<'_> {
         };
         let attempt = |node| requests.try_start_transfer(node, start.clone(), deadline);
         let (view, part) = requests.router.until_done(group, deadline, attempt).await?;
+        self.node.namespaces().confirm(&start.key, deadline).await?;
         let (first, has_more) = decode_part(part);
         Ok(MirroredParts { requests, view, first: Some(first).filter(|part| !part.is_empty()), has_more })
     }

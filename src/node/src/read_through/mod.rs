@@ -236,6 +236,13 @@ impl ReadThrough<'_> {
                 .await?;
             match lease {
                 FillLease::Granted(token) => {
+                    // The lease is a write, so this node now has the group's settings. They may name another
+                    // origin than before, or none.
+                    let Some(settings) = self.loader_of(key.namespace()) else {
+                        let _ = self.node.fill_leases().renew(key, token, Duration::ZERO, deadline).await;
+                        return Ok(LoadedKey::Unchanged);
+                    };
+                    let loader = self.loaders.with(key.namespace(), settings);
                     let node = self.node.clone();
                     let key = key.clone();
                     // The fetch continues if its reader disconnects, because other readers wait for it.

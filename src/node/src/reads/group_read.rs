@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_base::limits::HEAVY_STRING_BYTES;
-use quorate_base::{GroupId, NodeId, blocking};
+use quorate_base::{GroupId, NodeId, blocking, mutant};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_group::{Group, GroupQuery, LeadershipProof, ReadIndexError};
+use quorate_group::{Group, GroupQuery, LeadershipProof, ReadEpochs, ReadIndexError};
 use quorate_net::transport::CallError;
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout};
@@ -24,6 +24,7 @@ use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::reads::consistent_read::KnownRevisions;
 use crate::routing::Router;
+use crate::routing::namespace_identity::check_identity;
 use crate::routing::{Attempt, attempt_of, queue_full, record_forwarded};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
@@ -54,28 +55,66 @@ impl Reader {
     /// local, at any replica.
     ///
     /// # Errors
-    /// `no-leader` if no replica serves the read before the deadline, `moving` if the group was removed, or a
-    /// replica's refusal, such as `queue-full`. The error has no outcome.
+    /// `no-leader` if no replica serves the read before the deadline, `moving` if the group was removed,
+    /// `unknown-namespace` if a namespace was deleted, or a replica's refusal, such as `queue-full`. The error
+    /// has no outcome.
     pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
+        loop {
+            let own = self.own_epochs(&read.query).map_err(Error::without_outcome)?;
+            let response = self.read_any_replica(&read, deadline).await?;
+            let found = response.reading.epochs;
+            if found.latest > own.latest {
+                self.router.metadata.report_epoch(found.latest);
+            }
+            mutant!(AcceptOldNamespace => if own.deleted_at < found.deleted_at { return Ok(response) });
+            if found.deleted_at == own.deleted_at {
+                return Ok(response);
+            }
+            drop(response);
+            let agreement =
+                self.router.await_agreement(read.group, own.deleted_at, found.deleted_at, deadline);
+            Box::pin(agreement).await.map_err(Error::without_outcome)?;
+        }
+    }
+
+    /// Returns the epochs that a group reports for a query if it has this node's namespaces.
+    fn own_epochs(&self, query: &GroupQuery<impl ToRead>) -> Result<ReadEpochs> {
+        let epochs_in = |metadata: &ClusterMetadata| {
+            let mut epochs = ReadEpochs { latest: metadata.namespace_epochs.latest(), deleted_at: 0 };
+            let mut failure = None;
+            query.for_each_namespace(|namespace| match check_identity(metadata, namespace) {
+                Ok(deleted_at) => epochs.deleted_at = epochs.deleted_at.max(deleted_at),
+                Err(error) => failure = Some(error),
+            });
+            failure.map_or(Ok(epochs), Err)
+        };
+        // A node without metadata reads only the meta group.
+        self.router.metadata.with(epochs_in).unwrap_or(Ok(ReadEpochs::default()))
+    }
+
+    async fn read_any_replica(
+        &self,
+        read: &GroupRead<impl ToRead>,
+        deadline: Instant,
+    ) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
         if let Some(replica) = self.router.storage.replicas.get(group) {
             let found = if read.consistency == Consistency::Local {
-                self.read_monotonic(&replica, &read).await
-            } else if self.admit_read(&replica, &read).is_ok() {
+                self.read_monotonic(&replica, read).await
+            } else if self.admit_read(&replica, read).is_ok() {
                 tracing::debug!(target: TARGET, group, node = self.router.id, "route");
                 let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
                 reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
             } else if self.router.is_removed(group) || self.router.is_down(group) {
                 None
             } else {
-                self.read_as_follower(&replica, &read, deadline).await
+                self.read_as_follower(&replica, read, deadline).await
             };
             if let Some(found) = found {
                 return Ok(found);
             }
         }
-        let read = &read;
         let has_timed_out = &AtomicBool::new(false);
         let attempt = |node| async move {
             let reached = self.monotonic.reached(group);

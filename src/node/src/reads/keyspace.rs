@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::Reader;
 use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
 use crate::metadata::ClusterMetadata;
+use crate::routing::should_reroute;
 use crate::rpc::{GroupRead, GroupResponse};
 
 /// The slots that a request about many keys covers.
@@ -234,7 +235,14 @@ impl Reader {
                 let read = GroupRead::new(group, consistency, query(slots, plan.groups.len()));
                 async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
             });
-            let seen = try_join_all(reads).await?;
+            let seen = match try_join_all(reads).await {
+                // One of the groups has been removed, and the slot table shows that now.
+                Err(error) if should_reroute(&error, deadline) => {
+                    self.router.await_table().await;
+                    continue;
+                }
+                seen => seen?,
+            };
             let Some((group, _)) = seen.iter().find(|(_, seen)| seen.reading.output == QueryOutput::NotOwner)
             else {
                 return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), plan.end));

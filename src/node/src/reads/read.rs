@@ -15,12 +15,13 @@ use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::Content;
-use quorate_state::map::{DeferredRead, Entry, Lookup};
+use quorate_state::map::{DeferredRead, Entry, Lookup, client_namespace};
 use tokio::time::Instant;
 
 use super::Reader;
 use super::group_read::proof;
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_BATCH_BYTES_MAX};
+use crate::routing::namespace_identity::check_identity;
 use crate::routing::{moving, owner_of, should_reroute};
 use crate::rpc::{GroupRead, GroupResponse};
 use crate::{Read, ReadOk};
@@ -48,8 +49,8 @@ impl Reader {
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
         let mut found = Vec::new();
-        if let Some(group) = self.only_group(reads) {
-            found = self.read_at_once(group, reads, false);
+        if let Some((group, namespace_epoch)) = self.only_group(reads) {
+            found = self.read_at_once(group, namespace_epoch, reads, false);
             if found.is_empty() {
                 found = self.read_keys(group, reads, deadline).await;
             } else {
@@ -66,15 +67,21 @@ impl Reader {
         Box::pin(self.read_remaining(reads, found, required, deadline)).await
     }
 
-    /// Returns the group of the reads, if they can be one request.
-    fn only_group(&self, reads: &[Read]) -> Option<GroupId> {
+    /// Returns the group of the reads if they can be one request, and an epoch in which their namespaces are
+    /// valid.
+    fn only_group(&self, reads: &[Read]) -> Option<(GroupId, u64)> {
         let (first, others) = reads.split_first()?;
         self.router.metadata.with(|metadata| {
             let group = metadata.group_of(first.key.slot());
             let is_alike = |read: &Read| {
                 read.consistency == first.consistency && metadata.group_of(read.key.slot()) == group
             };
-            group.filter(|_| others.iter().all(is_alike))
+            for same_namespace in reads.chunk_by(|one, other| one.key.namespace() == other.key.namespace()) {
+                if let Some(namespace) = client_namespace(same_namespace[0].key.namespace()) {
+                    check_identity(metadata, namespace).ok()?;
+                }
+            }
+            others.iter().all(is_alike).then_some((group?, metadata.namespace_epochs.latest()))
         })?
     }
 
@@ -177,7 +184,13 @@ impl Reader {
     /// Returns the results of the leading reads that this node's replica can serve without waiting: under a
     /// lease, as the only member of its group, or if they `may_be_stale`. The values may still be compressed.
     #[inline]
-    fn read_at_once(&self, group: GroupId, reads: &[Read], may_be_stale: bool) -> Vec<Result<ReadOk>> {
+    fn read_at_once(
+        &self,
+        group: GroupId,
+        namespace_epoch: u64,
+        reads: &[Read],
+        may_be_stale: bool,
+    ) -> Vec<Result<ReadOk>> {
         let consistency = reads[0].consistency;
         let is_ready = may_be_stale
             || consistency != Consistency::Local
@@ -193,6 +206,7 @@ impl Reader {
         replica.reads().read_at_once(
             reads,
             (!may_be_stale).then(|| proof(consistency)),
+            namespace_epoch,
             |entry, map, time_ms| {
                 let revision = map.revision();
                 let last_cross_group_commit = map.txns().last_commit();
@@ -215,8 +229,9 @@ impl Reader {
         let mut found = Vec::with_capacity(reads.len());
         let mut bytes = 0;
         for read in reads.chunks(1) {
-            let group = self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
-            let one = self.read_at_once(group, read, true).pop()?.ok()?;
+            let (group, namespace_epoch) =
+                self.only_group(read).filter(|_| bytes < READ_RESPONSE_BYTES_MAX)?;
+            let one = self.read_at_once(group, namespace_epoch, read, true).pop()?.ok()?;
             bytes += one.entry.as_ref().map_or(0, Entry::unshared_bytes);
             found.push(Ok(one));
         }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::errors::partly_applied;
 use crate::reads::keyspace::QueryRange;
+use crate::routing::should_reroute;
 use crate::{Requests, Scope};
 
 /// Builds the command that clears a set of slots in one group.
@@ -88,7 +89,11 @@ impl Requests {
     ) -> Result<(GroupId, Option<SlotSet>)> {
         loop {
             let batch = Batch::new(&[command(slots.clone())]);
-            let kind = match self.writer.write_group(group, batch, deadline).await?.replies.first() {
+            let written = match self.writer.write_group(group, batch, deadline).await {
+                Err(error) if should_reroute(&error, deadline) => return Ok((group, None)),
+                written => written?,
+            };
+            let kind = match written.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
                 // A prepare was ahead in the log. The leader now knows its locks, and queues the next
                 // attempt.

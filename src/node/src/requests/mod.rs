@@ -3,6 +3,7 @@
 
 mod consistent_read;
 mod flush;
+mod namespaces;
 mod pipeline;
 mod write;
 

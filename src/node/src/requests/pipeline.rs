@@ -27,6 +27,7 @@ use super::write::{WriteResults, fail, group_of_command};
 use crate::deadline::Deadline;
 use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
+use crate::routing::namespace_identity::uses_names;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
 use crate::txn::{CommitOptions, Work};
@@ -221,7 +222,9 @@ impl Requests {
                 }
             }
             let txn = Txn::new(Vec::new(), commands);
-            match self.coordinator.commit(Work::Shared(&txn), CommitOptions::default(), deadline).await {
+            // A round is sent by another task, which cannot check the names that this request has resolved.
+            let work = if uses_names() { Work::Txn(&txn) } else { Work::Shared(&txn) };
+            match self.coordinator.commit(work, CommitOptions::default(), deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
                     let mut replies = replies.into_iter();
                     for &index in &indexes {
@@ -407,7 +410,9 @@ fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few
 /// transaction would reject all other commands too.
 fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
-        Command::Txn(txn) if txn.watched.is_empty() && !txn.is_measured && !has_staged_value(txn) => {
+        Command::Txn(txn)
+            if txn.watched.is_empty() && txn.dry_run_epoch.is_none() && !has_staged_value(txn) =>
+        {
             &txn.commands[..]
         }
         other => slice::from_ref(other),

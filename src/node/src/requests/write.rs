@@ -4,7 +4,7 @@ use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_group::Batch;
+use quorate_group::{Batch, UsedNamespaces};
 use quorate_state::command::{Command, Rejection, Replies, Reply};
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -29,7 +29,8 @@ impl Requests {
         weakest: ReplicationMode,
         deadline: Instant,
     ) {
-        let batch = encode_batch(self.router.metadata().as_deref(), writes, indexes, weakest);
+        let batch =
+            encode_batch(self.router.metadata().as_deref(), writes, indexes).with_replication(weakest);
         let response = self.writer.write_group(group, batch, deadline).await;
         let is_moving = match &response {
             Ok(response) => response.replies.iter().any(is_not_owned),
@@ -57,28 +58,20 @@ pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) ->
     }
 }
 
-/// Encodes the writes with these indexes. The namespaces of their keys decide about compression, and about
-/// the replication mode, which is at least `weakest`.
-fn encode_batch(
-    metadata: Option<&ClusterMetadata>,
-    writes: &[Command],
-    indexes: &[usize],
-    weakest: ReplicationMode,
-) -> Batch {
+/// Encodes the writes with these indexes. The namespaces of their keys decide about compression.
+fn encode_batch(metadata: Option<&ClusterMetadata>, writes: &[Command], indexes: &[usize]) -> Batch {
     let bytes = indexes.iter().map(|&index| writes[index].total_bytes()).sum();
-    let metadata = metadata.filter(|metadata| !metadata.settings.is_empty());
-    let mut replication = if metadata.is_some() { weakest } else { ReplicationMode::default().min(weakest) };
     let mut commands = Vec::with_capacity(bytes);
+    let mut namespaces = UsedNamespaces::default();
     for &index in indexes {
         let write = &writes[index];
-        let mut compressed = None;
-        if let Some(metadata) = metadata {
-            write.for_each_key(|key| replication = replication.min(metadata.replication_of(key.namespace())));
-            compressed = write.with_compressed(&|namespace| metadata.compress_min_bytes(namespace));
-        }
+        write.for_each_namespace(|namespace| namespaces.add(namespace));
+        let compressed = write.with_compressed(&|namespace| metadata?.compress_min_bytes(namespace));
         compressed.as_ref().unwrap_or(write).put(&mut commands);
     }
-    Batch::encoded(commands.into(), indexes.len()).with_replication(replication)
+    let mut batch = Batch::encoded(commands.into(), indexes.len());
+    batch.namespaces = namespaces;
+    batch
 }
 
 /// Converts a group's response to results. Writes that must be retried get none.

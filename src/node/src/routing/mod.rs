@@ -5,6 +5,7 @@
 //! unknown.
 
 mod leader_cache;
+pub(crate) mod namespace_identity;
 mod outages;
 
 use std::sync::Arc;
@@ -125,6 +126,11 @@ impl Router {
                 None => last_seen = "no leader is known".to_owned(),
             }
             tried += 1;
+            if tried == OUTAGE_ATTEMPTS {
+                // A data group may have been removed or moved. If the meta group is unavailable, a peer may
+                // still have a change that this node lacks.
+                self.metadata.request_fetch();
+            }
             if Instant::now() + ROUTE_PAUSE >= deadline {
                 return Err(no_leader(group, &last_seen));
             }
@@ -203,11 +209,13 @@ impl Router {
         self.metadata.get()
     }
 
-    /// Waits up to [`ROUTE_PAUSE`] for a newer slot table, after a request was misrouted.
+    /// Waits up to [`ROUTE_PAUSE`] for newer metadata, after a group has contradicted the local copy.
     pub(crate) async fn await_table(&self) {
         let mut metadata = self.metadata.subscribe();
-        // Even after a timeout, the retry may reach the new owner.
-        let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
+        if timeout(ROUTE_PAUSE, metadata.changed()).await.is_err() {
+            // The local replica of the meta group may be stuck or cut off.
+            self.metadata.request_fetch();
+        }
     }
 
     /// Like [`Self::metadata`], for a request that needs the metadata.

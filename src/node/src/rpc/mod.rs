@@ -9,7 +9,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
-use quorate_group::{Batch, wire};
+use quorate_group::{Batch, UsedNamespaces, wire};
 use quorate_net::transport::Service;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,8 @@ pub(crate) const TXN_IS_ACTIVE: Service = 22;
 pub(crate) const JOIN_ROUND: Service = 39;
 /// Queries the leader of a group for the requests that would make a round fail.
 pub(crate) const SCREEN: Service = 40;
+/// Requests the receiver's copy of the cluster metadata, if it is newer than a version.
+pub(crate) const METADATA: Service = 45;
 /// Proposes a batch at the leader of its group.
 pub const WRITE: Service = 24;
 /// Executes a [`GroupRead`].
@@ -109,6 +111,7 @@ pub(crate) fn put_write(
     forward(trace, |out| {
         put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch));
         put_value(out, &(&batch.request_starts, &batch.tag, batch.patience, batch.is_round));
+        put_value(out, &batch.namespaces.as_slice());
         put_bytes(out, &batch.commands);
     })
 }
@@ -124,8 +127,14 @@ pub(crate) struct GroupWrite {
 pub(crate) fn write(input: &mut Decoder) -> Result<GroupWrite, DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
     let (request_starts, tag, patience, is_round) = input.value()?;
+    let mut namespaces = UsedNamespaces::default();
+    for _ in 0..input.count()? {
+        let (namespace, changed_at) = input.value()?;
+        namespaces.insert(namespace, changed_at);
+    }
     let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_patience(patience);
     batch.request_starts = request_starts;
+    batch.namespaces = namespaces;
     batch.tag = tag;
     batch.is_round = is_round;
     Ok(GroupWrite { group, timeout_ms, batch: batch.with_replication(replication) })

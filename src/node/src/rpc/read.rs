@@ -94,7 +94,7 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
 
 /// Encodes the response to a read request.
 pub fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: &GroupResponse) {
-    put_value(out, &(staleness_ms, reading.time_ms, reading.revision, reading.last_commit));
+    put_value(out, &(staleness_ms, reading.time_ms, reading.revision, reading.last_commit, reading.epochs));
     match &reading.output {
         QueryOutput::Keys(found) => {
             out.push(0);
@@ -116,7 +116,7 @@ pub fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: 
 
 /// Decodes the response to a read request.
 pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
-    let (staleness_ms, time_ms, revision, last_commit) = input.value()?;
+    let (staleness_ms, time_ms, revision, last_commit, epochs) = input.value()?;
     let output = match input.u8()? {
         0 => QueryOutput::Keys((0..input.count()?).map(|_| lookup(input)).collect::<Result<_, _>>()?),
         1 => QueryOutput::Page(page(input)?),
@@ -126,7 +126,10 @@ pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError
         5 => QueryOutput::Changes(input.value()?),
         other => return Err(DecodeError::Unknown { what: "response", value: other.into() }),
     };
-    Ok(GroupResponse { reading: QueryResult { time_ms, revision, last_commit, output }, staleness_ms })
+    Ok(GroupResponse {
+        reading: QueryResult { time_ms, revision, last_commit, epochs, output },
+        staleness_ms,
+    })
 }
 
 fn key(input: &mut Decoder) -> Result<Key, DecodeError> {

@@ -125,6 +125,7 @@ fn response() -> impl Strategy<Value = GroupResponse> {
     (any::<u64>(), any::<u64>(), findings, option::of(any::<u64>())).prop_map(
         |(time_ms, version, findings, staleness_ms)| GroupResponse {
             reading: QueryResult {
+                epochs: Default::default(),
                 time_ms,
                 revision: Revision(version),
                 last_commit: Revision(version / 2),
@@ -192,6 +193,7 @@ proptest! {
         let id = ProposalId { sender: Sender { node: 3, incarnation: timeout_ms }, sequence };
         let tag = ProposalTag { id, acknowledged_below: sequence / 2, acknowledged: vec![sequence / 3] };
         let mut batch = Batch::received(commands, count);
+        batch.namespaces.insert(1024, sequence);
         batch.tag = Some(tag);
         batch.request_starts = vec![count / 2];
         for trace in [None, Some(RequestTrace::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {

@@ -158,7 +158,12 @@ impl OptimisticWork for DependentWrite<'_> {
             return Ok(if self.catch_ups < CATCH_UP_ROUNDS_MAX { Attempted::Staged } else { conflict() });
         }
         let is_branch = matches!(command, Command::Branch(_));
-        let txn = Txn { is_measured: !is_branch, ..Txn::new(watched, commands) };
+        let dry_run_epoch = match command {
+            Command::Branch(_) => None,
+            Command::Txn(Txn { dry_run_epoch: Some(earlier), .. }) => Some(*earlier),
+            _ => Some(optimistic.namespace_epoch),
+        };
+        let txn = Txn { dry_run_epoch, ..Txn::new(watched, commands) };
         let Some(written) = optimistic.commit(Work::Txn(&txn)).await? else { return Ok(conflict()) };
         let reply = match (written.reply, reply) {
             (Reply::Many(replies), Reply::Branched { succeeded, .. }) if is_branch => {

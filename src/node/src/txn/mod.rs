@@ -232,12 +232,7 @@ impl Coordinator {
         deadline: Instant,
     ) -> Result<WriteOk, Failure> {
         let command = share.with_results(Command::Txn(share.txn()));
-        let modes = self
-            .router
-            .metadata
-            .with(|metadata| command.keys().map(|key| metadata.replication_of(key.namespace())).min());
-        let replication = modes.flatten().unwrap_or_default().min(ReplicationMode::SemiSync);
-        let batch = Batch::new(&[command]).with_latch(latch).with_replication(replication);
+        let batch = Batch::new(&[command]).with_latch(latch).with_replication(ReplicationMode::SemiSync);
         let Replies { time_ms, mut replies } = self.writer.write_group(group, batch, deadline).await?;
         match replies.pop().unwrap_or(Reply::Done) {
             Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),
@@ -266,7 +261,7 @@ impl Coordinator {
             share.indexes.push(index);
         }
         for share in shares.values_mut() {
-            share.is_measured = txn.is_measured;
+            share.dry_run_epoch = txn.dry_run_epoch;
             share.allows_oom = txn.allows_oom;
             share.unlocks = txn.unlocks;
         }

@@ -50,12 +50,14 @@ pub struct OptimisticTxn<'a> {
     pub deadline: Deadline,
     /// The latches of the current attempt, until its commit takes them.
     pub latches: Option<Latches>,
+    /// The namespace epoch at the start of the current attempt. Its dry run has at least these settings.
+    pub namespace_epoch: u64,
     staged: StagedWrites,
 }
 
 impl<'a> OptimisticTxn<'a> {
     pub(crate) fn new(coordinator: &'a Coordinator, deadline: Deadline) -> Self {
-        Self { coordinator, deadline, latches: None, staged: StagedWrites::default() }
+        Self { coordinator, deadline, latches: None, namespace_epoch: 0, staged: StagedWrites::default() }
     }
 
     /// Repeats the work until it commits.
@@ -66,6 +68,7 @@ impl<'a> OptimisticTxn<'a> {
         let mut extended_attempts = 0;
         loop {
             let began_at = Instant::now();
+            self.namespace_epoch = self.coordinator.router.metadata.namespace_epoch();
             let deadline_before = self.deadline;
             let keys = match work.attempt(&mut self).await? {
                 Attempted::Done(output) => return Ok(output),

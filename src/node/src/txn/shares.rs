@@ -49,8 +49,8 @@ impl From<Error> for Failure {
 pub(super) struct GroupShare {
     pub(super) watched: Vec<(Key, Condition)>,
     pub(super) commands: Vec<Command>,
-    /// See [`Txn::is_measured`].
-    pub(super) is_measured: bool,
+    /// See [`Txn::dry_run_epoch`].
+    pub(super) dry_run_epoch: Option<u64>,
     /// See [`Txn::allows_oom`].
     pub(super) allows_oom: bool,
     /// See [`Txn::unlocks`].
@@ -63,11 +63,11 @@ pub(super) struct GroupShare {
 
 impl GroupShare {
     pub(super) fn txn(&self) -> Txn {
-        let Self { is_measured, allows_oom, unlocks, .. } = *self;
+        let Self { dry_run_epoch, allows_oom, unlocks, .. } = *self;
         Txn {
             watched: self.watched.clone(),
             commands: self.commands.clone(),
-            is_measured,
+            dry_run_epoch,
             allows_oom,
             unlocks,
         }

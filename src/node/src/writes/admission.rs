@@ -82,11 +82,11 @@ impl Admission {
 
     /// Rejects a write if this node's disk has failed or is full, most voters' disks are full, or the memory
     /// limit is reached. Metadata writes are exempt from the limits, so that nodes can still be added and
-    /// removed.
+    /// removed, and namespaces deleted.
     pub(crate) fn admit_write(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         self.router.admit_leading(replica)?;
         let group = replica.id();
-        if group == META_GROUP || batch.count == 0 {
+        if group == META_GROUP || batch.count == 0 || batch.sets_namespaces() {
             return Ok(());
         }
         let adds_data = || adds_data(replica, batch);

@@ -61,7 +61,7 @@ impl Writer {
             .filter(|command| command.key().is_some())
             .map(|command| (command.is_txn_step(), command.growth() != Growth::Data || command.allows_oom()))
         else {
-            return self.write_entry(group, batch, deadline).await;
+            return self.write_alone(group, batch, deadline).await;
         };
         // Receiving and encoding the command may have used up much of the time.
         let mut deadline = Deadline::new(deadline);
@@ -74,17 +74,18 @@ impl Writer {
             Ok(staged) => staged,
             // A full node has no memory for the chunks, but must still accept a `DEL` of many keys.
             Err(error) if error.kind == ErrorKind::QuotaExceeded && runs_when_full => {
-                return self.write_entry(group, batch, deadline.at()).await;
+                return self.write_alone(group, batch, deadline.at()).await;
             }
             Err(error) => return Err(error),
         };
         // An `async` write has no proposal id, so a leader change would make its outcome unknown.
-        let apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
+        let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
             .with_patience(batch.patience)
             .with_replication(batch.replication.min(ReplicationMode::SemiSync));
+        apply.namespaces = batch.namespaces.clone();
         drop(batch);
-        let written = self.write_entry(group, apply, deadline.at()).await?;
+        let written = self.write_alone(group, apply, deadline.at()).await?;
         if !is_txn_step && written.replies == [Reply::Rejected(Rejection::Aborted)] {
             let detail =
                 format!("the transfer of a write of {bytes} bytes stalled and was aborted; try again");

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod large_command;
+mod namespaces;
 pub(crate) mod proposal;
 pub(crate) mod staging;
 #[cfg(test)]

@@ -268,7 +268,8 @@ impl Writer {
             return Err(Declined::NotLeader(None));
         };
         let storage = &self.router.storage;
-        if !storage.disk.admits(batch.commands.len()) && group != META_GROUP && !batch.is_cleanup() {
+        let is_metadata = group == META_GROUP || batch.sets_namespaces();
+        if !storage.disk.admits(batch.commands.len()) && !is_metadata && !batch.is_cleanup() {
             Box::pin(storage.await_disk(batch.commands.len(), wait_deadline(deadline))).await;
         }
         self.admission.admit_write(&replica, &batch)?;

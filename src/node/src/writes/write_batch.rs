@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::large_command::is_large_command;
+use super::namespaces::mismatch_of;
 use super::proposal::Proposals;
 use crate::limits::GROUP_COMMIT_YIELDS_MAX;
 use crate::routing::Router;
@@ -71,7 +72,12 @@ impl Class {
         // first command.
         let is_staged = Stage::declared_bytes(&request.commands).is_some()
             || ApplyStaged::first_of(&request.commands).is_some();
-        if is_staged || request.is_round || request.latch.is_some() || request.count == 0 {
+        if is_staged
+            || request.is_round
+            || request.latch.is_some()
+            || request.count == 0
+            || request.sets_namespaces()
+        {
             None
         } else if request.is_txn_step {
             Some(Self::TxnStep)
@@ -137,17 +143,24 @@ impl Writer {
     }
 
     /// Executes commands exactly once, in one log entry, at whichever node leads the group. A large command
-    /// is staged first, and its progress extends the deadline.
+    /// is staged first, and its progress extends the deadline. The replication mode is the strongest among
+    /// those of the request and its namespaces.
     ///
     /// # Errors
-    /// Not applied: `no-leader`, `moving` if the group was removed, `too-large`, or the leader's refusal,
-    /// such as `queue-full`, `quota-exceeded` or `disk-full`.
+    /// Not applied: `no-leader`, `moving` if the group was removed, `unknown-namespace` if a namespace was
+    /// deleted, `too-large`, or the leader's refusal, such as `queue-full`, `quota-exceeded` or `disk-full`.
     ///
     /// The outcome is unknown (`timeout` or `no-leader`) if the commands were sent and their result cannot be
     /// recovered before the deadline. The result of `async` commands is never recovered. A malformed reply is
     /// `internal`, also with an unknown outcome.
-    pub async fn write_group(&self, group: GroupId, request: Batch, deadline: Instant) -> Result<Replies> {
+    pub async fn write_group(
+        &self,
+        group: GroupId,
+        mut request: Batch,
+        deadline: Instant,
+    ) -> Result<Replies> {
         trace::record(|stats| stats.group = Some(group));
+        self.apply_namespaces(&mut request)?;
         // Boxing keeps the state of the rare cases out of the future of every write.
         let replies = if is_large_command(group, &request) {
             Box::pin(self.write_large(group, request, deadline)).await?
@@ -170,7 +183,7 @@ impl Writer {
             let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
             trace::record(|stats| stats.timings.include(&result.timings));
             match (result.refused.get(index), &result.replies) {
-                (Some(request), _) => Box::pin(self.write_entry(group, request.clone(), deadline)).await?,
+                (Some(request), _) => Box::pin(self.write_alone(group, request.clone(), deadline)).await?,
                 (None, Ok(replies)) => take_replies(&mut replies.lock(), first, count),
                 (None, Err(error)) => return Err(error.clone()),
             }
@@ -189,9 +202,11 @@ impl Writer {
         let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
         let (replies, mut stats, _) = trace::with_context(context, written).await;
         stats.timings.queued += open_for;
-        let retry =
-            replies.as_ref().err().and_then(|error| retry_size(requests.len(), BatchFault::of(error)));
-        if retry.is_none() {
+        let is_refused = match &replies {
+            Ok(replies) => mismatch_of(replies).is_some(),
+            Err(error) => retry_size(requests.len(), BatchFault::of(error)).is_some(),
+        };
+        if !is_refused {
             requests = Vec::new();
         }
         execution.complete(BatchResult {
@@ -226,7 +241,13 @@ impl Writer {
             self.arrivals.fetch_add(1, Ordering::Relaxed);
             self.gather().await;
         }
-        self.propose_local(group, batch, deadline).await
+        let newest_epoch = batch.namespaces.as_slice().iter().map(|(_, changed_at)| *changed_at).max();
+        let replies = self.propose_local(group, batch, deadline).await?;
+        if mismatch_of(&replies).is_some() {
+            // If the group lags, this node updates it once its own metadata has the change.
+            self.router.metadata.report_epoch(newest_epoch.unwrap_or(0));
+        }
+        Ok(replies)
     }
 }
 

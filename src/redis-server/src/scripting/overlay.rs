@@ -699,7 +699,13 @@ impl Overlay {
             watched.extend(self.read_set.first().map(|(key, _)| (key.clone(), Condition::None)));
         }
         let unlocks = lock.as_ref().map(ExpiryLock::id);
-        let txn = Txn { watched, commands, is_measured: true, allows_oom: self.memory.allows_oom(), unlocks };
+        let txn = Txn {
+            watched,
+            commands,
+            dry_run_epoch: Some(optimistic.namespace_epoch),
+            allows_oom: self.memory.allows_oom(),
+            unlocks,
+        };
         let has_messages = !self.messages.is_empty();
         let (written, publication) =
             commit_order::write(&self.node, txn, latches, delegation, has_messages, deadline).await?;

@@ -19,6 +19,7 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_node::errors::partly_applied;
+use tokio::time::Instant;
 
 use super::{Call, help, number, subcommand_error};
 use crate::limits::TRACKED_KEYS_CEILING;
@@ -203,7 +204,7 @@ async fn set_replicated(call: &mut Call<'_>, changes: &[SettingChange]) -> Resul
         super::acl::set_default_password(call, password).await?;
     }
     let Some(validated) = validated else { return Ok(()) };
-    match call.node.settings().commit(validated).await {
+    match call.node.settings().commit(validated, Instant::now() + call.node.request_timeout()).await {
         Ok(()) => Ok(()),
         Err(error) if password.is_some() => Err(partly_applied(error).into()),
         Err(error) => Err(refusal(error)),

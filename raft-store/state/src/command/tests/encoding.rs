@@ -188,11 +188,17 @@ fn derived_decoders_validate_their_fields() {
 
     let removed = |slot: u16| {
         let keys: Vec<Key> = Vec::new();
-        decodes(AcquireSlots::TAG, (TxnId(1), 1_u64, 1_u32, SlotSet::all(), 1_u64, vec![(slot, 1_u64)], keys))
+        decodes(
+            AcquireSlots::TAG,
+            (TxnId(1), 1_u64, 1_u32, SlotSet::all(), 1_u64, vec![(slot, 1_u64)], 0_u64, keys),
+        )
     };
     assert!(removed(SLOTS - 1) && !removed(SLOTS));
 
-    let jitter = |percent: u8| decodes(SetTtlPolicies::TAG, vec![(0_u16, None::<u64>, None::<u64>, percent)]);
+    let jitter = |percent: u8| {
+        let policies = vec![(0_u16, None::<u64>, None::<u64>, percent)];
+        decodes(SetNamespaces::TAG, (crate::map::NamespaceEpochs::initial(), policies, ""))
+    };
     assert!(jitter(JITTER_PERCENT_MAX) && !jitter(JITTER_PERCENT_MAX + 1));
 
     assert!(!decodes(Forget::TAG, u64::MAX), "the count exceeds the input");

@@ -109,7 +109,7 @@ struct Case {
 fn case() -> impl Strategy<Value = Case> {
     use prop::collection::vec;
     let any_keyed = || arbitrary::keyed().prop_map(Action::Plain).boxed();
-    let policies = arbitrary::set_ttl_policies().prop_map(Action::Plain);
+    let policies = arbitrary::set_namespaces().prop_map(Action::Plain);
     let read_lock = hot_key().prop_map(|key| {
         let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key))]);
         Action::Plain(Command::Prepare(Prepare::lock(READER, txn)))

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::map::{DryRun, TtlPolicy, ValuePart};
+use crate::map::{DryRun, NamespaceEpochs, NamespaceTable, TtlPolicy, ValuePart};
 
 /// Returns a map with this TTL policy for namespace 0.
 fn with_policy(default_ms: Option<u64>, max_ms: Option<u64>, jitter_percent: u8) -> Fixture {
-    let policies = BTreeMap::from([(0, TtlPolicy { default_ms, max_ms, jitter_percent })]);
+    let ttl_policies = BTreeMap::from([(0, TtlPolicy { default_ms, max_ms, jitter_percent })]);
     let mut fixture = Fixture::new();
-    fixture.run(Command::SetTtlPolicies(SetTtlPolicies { policies }));
+    let table = NamespaceTable { epochs: NamespaceEpochs::initial(), ttl_policies, catalog: String::new() };
+    fixture.run(Command::SetNamespaces(SetNamespaces(Box::new(table))));
     fixture
 }
 

@@ -167,13 +167,15 @@ impl IncomingMigration {
         keyspace: &mut Keyspace,
         txns: &mut Transactions,
     ) -> Result<u64, Rejection> {
-        let AcquireSlots { id, start_ms, from, slots, version, removed, keys } = command;
+        let AcquireSlots { id, start_ms, from, slots, version, namespace_epoch, removed, keys } = command;
         // Fails if the source has already resolved the migration as aborted and may be serving the slots
         // again.
         txns.check_can_commit(*id, *start_ms, keyspace.time_ms())?;
         let copied = self.staged_slots(*id)?;
         let locations = locate_keys(slots, keys)?;
-        if !slots.without(&copied).is_empty() {
+        if !slots.without(&copied).is_empty()
+            || *namespace_epoch != keyspace.header().namespaces.epochs.latest()
+        {
             return Err(Rejection::Aborted);
         }
         stage_keys(keyspace, keys, locations);

@@ -80,7 +80,16 @@ fn acquire(from: &mut TtlMap) -> Command {
     let version = from.version();
     let removed = from.migration_source().tombstone_versions(&slot());
     let slots = from.txns().released_slots(ID).unwrap();
-    Command::AcquireSlots(AcquireSlots { id: ID, start_ms: AHEAD_MS, from: 1, slots, version, removed, keys })
+    Command::AcquireSlots(AcquireSlots {
+        id: ID,
+        start_ms: AHEAD_MS,
+        from: 1,
+        slots,
+        version,
+        namespace_epoch: 0,
+        removed,
+        keys,
+    })
 }
 
 fn entry(map: &TtlMap, name: &str) -> Option<Entry> {

@@ -1,7 +1,7 @@
 //! Slot migration in the reference model.
 
 use super::*;
-use crate::map::CopiedKey;
+use crate::map::{CopiedKey, NamespaceTable};
 
 impl Model {
     /// Returns whether slots are migrating to or from this group.
@@ -58,12 +58,25 @@ impl Model {
         }
     }
 
+    pub(super) fn set_namespaces(&mut self, table: &NamespaceTable) -> Result<Reply, Rejection> {
+        if table.epochs.latest() > self.namespace_epoch {
+            let released = self.prepared.values().filter_map(|txn| txn.slots.as_ref());
+            let slots = released.fold(self.owned.clone(), |all, slots| all.union(slots));
+            for deleted in table.epochs.deleted_after(self.namespace_epoch) {
+                self.flush(Some(deleted), &slots)?;
+            }
+            self.namespace_epoch = table.epochs.latest();
+            self.ttl_policies = table.ttl_policies.clone();
+        }
+        Ok(Reply::Done)
+    }
+
     pub(super) fn acquire_slots(&mut self, c: &AcquireSlots) -> Result<Reply, Rejection> {
         self.check_can_commit(c.id, c.start_ms)?;
         let (_, copied) = self.incoming.clone().filter(|(id, _)| *id == c.id).ok_or(Rejection::Aborted)?;
         let slots = &c.slots;
         check_copied(slots, &c.keys)?;
-        if slots.iter().any(|slot| !copied.contains(slot)) {
+        if slots.iter().any(|slot| !copied.contains(slot)) || c.namespace_epoch != self.namespace_epoch {
             return Err(Rejection::Aborted);
         }
         for copied in &c.keys {

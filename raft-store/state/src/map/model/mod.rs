@@ -34,6 +34,7 @@ pub(super) struct Model {
     expired_total: u64,
     evicted_total: u64,
     ttl_policies: TtlPolicies,
+    namespace_epoch: u64,
     entries: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
     pub(super) removed: BTreeMap<u16, u64>,
@@ -62,6 +63,7 @@ impl Model {
             expired_total,
             evicted_total,
             ttl_policies,
+            namespace_epoch: 0,
             entries,
             removed,
             prepared,
@@ -249,10 +251,7 @@ impl Model {
             Command::Abort(c) => self.abort(c.id),
             Command::Forget(c) => self.forget(c),
             Command::Evict(c) => self.evict(c),
-            Command::SetTtlPolicies(c) => {
-                self.ttl_policies = c.policies.clone();
-                Ok(Reply::Done)
-            }
+            Command::SetNamespaces(c) => self.set_namespaces(&c.0),
             Command::OnCollection(c) => self.on_collection(c),
             Command::Store(c) => self.store_result(c),
             Command::MoveElement(c) => self.move_element(c),

@@ -15,8 +15,8 @@ use crate::command::{
     Rejection, Reply, Set, Store, Touch,
 };
 use crate::map::{
-    Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,
-    TtlPolicy, ValuePart,
+    Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, NamespaceTable, Sessions, Slots,
+    TtlMap, TtlPolicies, TtlPolicy, ValuePart,
 };
 use crate::reply_budget::ReplyBudget;
 
@@ -632,7 +632,7 @@ fn moves_field_deadlines(result: &Command) -> bool {
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
     map.keyspace.advance(time_ms, time_ms);
-    map.keyspace.set_ttl_policies(ttl_policies);
+    map.keyspace.set_namespaces(NamespaceTable { ttl_policies, ..NamespaceTable::default() });
     map.keyspace.track_deletions();
     map
 }

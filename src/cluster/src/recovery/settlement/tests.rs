@@ -103,6 +103,7 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
     let version = entry.version;
     let keys = vec![CopiedKey { key: key.clone(), entry: Some(entry), is_lock: false }];
     let acquire = AcquireSlots {
+        namespace_epoch: 0,
         id: ID,
         start_ms: 1,
         from: 1,

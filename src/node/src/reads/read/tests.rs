@@ -14,6 +14,7 @@ fn read_within(staleness: Option<u64>) -> Read {
 
 fn response_with(found: Lookup) -> GroupResponse {
     let reading = QueryResult {
+        epochs: Default::default(),
         time_ms: 9,
         revision: Revision(1),
         last_commit: Revision(0),

@@ -1,0 +1,71 @@
+//! Repeats a request that has resolved the name of a namespace in old metadata.
+
+use std::pin::Pin;
+
+use quorate_common::error::{Error, ErrorKind, Result};
+use tokio::time::{Instant, timeout_at};
+
+use super::store::MetadataStore;
+use crate::errors::nothing_written;
+use crate::limits::FORBIDDEN_RECHECK_TIMEOUT;
+use crate::routing::namespace_identity::with_names;
+
+/// The attempts of one request that refers to namespaces by name. Each attempt must resolve the names, and
+/// check the caller's permissions for the result.
+pub struct NameResolution<'a> {
+    store: &'a MetadataStore,
+    /// The namespace epoch of the last attempt.
+    epoch: u64,
+    /// Whether the last attempt has used a namespace that was deleted since that epoch.
+    was_outdated: bool,
+    /// Whether the local copy of the metadata has been current at some time during the request.
+    is_confirmed: bool,
+}
+
+impl<'a> NameResolution<'a> {
+    pub(super) fn new(store: &'a MetadataStore) -> Self {
+        Self { store, epoch: 0, was_outdated: false, is_confirmed: false }
+    }
+
+    /// Runs one attempt. If one of its namespaces is deleted meanwhile, or has been deleted without this
+    /// node's knowledge, its reads and writes fail with `unknown-namespace`.
+    pub async fn attempt<F: Future>(&mut self, work: Pin<&mut F>) -> F::Output {
+        let metadata = self.store.get();
+        self.epoch = metadata.as_ref().map_or(0, |metadata| metadata.namespace_epochs.latest());
+        let (output, was_outdated) = with_names(metadata, work).await;
+        self.was_outdated = was_outdated;
+        output
+    }
+
+    /// Returns whether old metadata can cause an error.
+    pub fn may_cause(error: &Error) -> bool {
+        matches!(error.kind, ErrorKind::UnknownNamespace | ErrorKind::Forbidden)
+    }
+
+    /// Returns whether to repeat the last attempt, whose error old metadata [may cause](Self::may_cause).
+    ///
+    /// # Errors
+    /// If a name is unknown, and the meta group cannot confirm before the deadline that it does not exist.
+    pub async fn should_retry(&mut self, error: &Error, mut deadline: Instant) -> Result<bool> {
+        if self.was_outdated || self.is_confirmed {
+            return Ok(self.was_outdated);
+        }
+        let is_forbidden = error.kind == ErrorKind::Forbidden;
+        if is_forbidden {
+            deadline = deadline.min(Instant::now() + FORBIDDEN_RECHECK_TIMEOUT);
+        }
+        let refreshed = timeout_at(deadline, Box::pin(self.store.refresh())).await.unwrap_or_else(|_| {
+            let detail =
+                "this node does not know the namespace, and the meta group did not respond; try again";
+            Err(Error::not_applied(ErrorKind::NoLeader, detail))
+        });
+        self.is_confirmed = refreshed.is_ok();
+        if self.store.get().is_some_and(|metadata| metadata.namespace_epochs.latest() > self.epoch) {
+            return Ok(true);
+        }
+        match refreshed {
+            Err(error) if !is_forbidden => Err(nothing_written(error)),
+            _ => Ok(false),
+        }
+    }
+}

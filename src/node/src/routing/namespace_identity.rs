@@ -1,0 +1,126 @@
+//! Checks that the namespaces of a request are still those that its client meant
+//! (`docs/design/metadata.md`).
+//!
+//! A group serves a request only if it agrees with this node's metadata, and otherwise the one that lags
+//! catches up. The metadata may then be newer than that in which the request's names were resolved, so
+//! every attempt compares the two.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use quorate_base::GroupId;
+use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
+use quorate_common::error::{Error, ErrorKind, Result};
+use tokio::time::{Instant, sleep};
+
+use super::{Router, wait_deadline};
+use crate::limits::{NO_LEADER_RETRY_AFTER_MS, ROUTE_PAUSE};
+use crate::metadata::ClusterMetadata;
+
+/// The metadata in which one attempt of a request resolves its names.
+struct Names {
+    metadata: Option<Arc<ClusterMetadata>>,
+    /// Set once the attempt has used a namespace that was deleted since. All its later reads and writes fail
+    /// too, so that they cannot overtake the one that will be repeated.
+    are_outdated: Cell<bool>,
+}
+
+tokio::task_local! {
+    static NAMES: Names;
+}
+
+/// Runs `work`, which resolves names in `metadata`. Also returns whether one of them was outdated.
+pub(crate) fn with_names<F: Future>(
+    metadata: Option<Arc<ClusterMetadata>>,
+    work: F,
+) -> impl Future<Output = (F::Output, bool)> {
+    let names = Names { metadata, are_outdated: Cell::new(false) };
+    let report = |output| (output, NAMES.with(|names| names.are_outdated.get()));
+    NAMES.scope(names, work.map(report))
+}
+
+/// Returns whether the current request refers to namespaces by name. Its reads and writes must then be sent
+/// by its own task.
+pub(crate) fn uses_names() -> bool {
+    NAMES.try_with(|_| ()).is_ok()
+}
+
+/// Checks a namespace of the current request against the newest metadata. Returns the epoch of its last
+/// deletion.
+#[inline]
+pub(crate) fn check_identity(metadata: &ClusterMetadata, namespace: NamespaceId) -> Result<u64> {
+    let deleted_at = metadata.namespace_epochs.deleted_at(namespace);
+    let are_outdated = NAMES.try_with(|names| {
+        if names.metadata.as_ref().is_some_and(|resolved| resolved.namespace_epochs.latest() < deleted_at) {
+            names.are_outdated.set(true);
+        }
+        names.are_outdated.get()
+    });
+    if are_outdated == Ok(true) || deleted_at > 0 && namespace >= NUMBERED_NAMESPACES {
+        return Err(deleted(namespace));
+    }
+    Ok(deleted_at)
+}
+
+#[cold]
+fn deleted(namespace: NamespaceId) -> Error {
+    let detail = format!("database {namespace} was deleted; SELECT another database");
+    Error::not_applied(ErrorKind::UnknownNamespace, detail)
+}
+
+impl Router {
+    /// Resolves a name or a database number for the current request.
+    pub(crate) fn namespace(&self, name: &str) -> Result<NamespaceId> {
+        let look_up = |metadata: &ClusterMetadata| metadata.namespace(name);
+        let found = NAMES.try_with(|names| names.metadata.as_deref().map(look_up));
+        match found.unwrap_or_else(|_| self.metadata.with(look_up)) {
+            Some(Some(id)) => Ok(id),
+            Some(None) => {
+                let detail = format!("no namespace {name:?} in this cluster");
+                Err(Error::not_applied(ErrorKind::UnknownNamespace, detail))
+            }
+            None => Err(self.no_metadata()),
+        }
+    }
+
+    /// Waits until the local copy of the metadata has a namespace epoch.
+    pub(crate) async fn await_namespace_epoch(&self, epoch: u64, deadline: Instant) -> Result<()> {
+        let wait_until = wait_deadline(deadline);
+        while self.metadata.namespace_epoch() < epoch {
+            if Instant::now() >= wait_until {
+                return Err(not_in_time(format!(
+                    "a namespace has changed, and node {} could not fetch the new cluster metadata; try \
+                     again, or use another node",
+                    self.id
+                )));
+            }
+            self.await_table().await;
+        }
+        Ok(())
+    }
+
+    /// Waits before a request is sent again, because it had another epoch for a namespace than its group.
+    pub(crate) async fn await_agreement(
+        &self,
+        group: GroupId,
+        request_epoch: u64,
+        group_epoch: u64,
+        deadline: Instant,
+    ) -> Result<()> {
+        if request_epoch < group_epoch {
+            return self.await_namespace_epoch(group_epoch, deadline).await;
+        }
+        if Instant::now() + ROUTE_PAUSE >= deadline {
+            let detail =
+                format!("group {group} has not received the last change of the namespace; try again");
+            return Err(not_in_time(detail).group(group));
+        }
+        sleep(ROUTE_PAUSE).await;
+        Ok(())
+    }
+}
+
+fn not_in_time(detail: String) -> Error {
+    Error::not_applied(ErrorKind::Timeout, detail).retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
+}

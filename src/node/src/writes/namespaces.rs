@@ -1,0 +1,59 @@
+//! Sends a write with this node's view of its namespaces, and again if its group has another view
+//! (`docs/design/metadata.md`).
+
+use quorate_base::GroupId;
+use quorate_base::key::NamespaceId;
+use quorate_common::error::Result;
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::Batch;
+use quorate_state::command::{Rejection, Replies, Reply};
+use tokio::time::Instant;
+
+use super::Writer;
+use crate::routing::namespace_identity::check_identity;
+
+/// Returns the namespace for which the leader has refused a batch, and the group's epoch of it.
+pub(super) fn mismatch_of(replies: &Replies) -> Option<(NamespaceId, u64)> {
+    match replies.replies.first()? {
+        Reply::Rejected(Rejection::NamespaceMismatch { namespace, changed_at }) => {
+            Some((*namespace, *changed_at))
+        }
+        _ => None,
+    }
+}
+
+impl Writer {
+    /// Gives a request the epochs of its namespaces, and raises its replication mode to theirs. Both come from
+    /// one version of the metadata, so a group that accepts the epochs has the same modes.
+    pub(super) fn apply_namespaces(&self, request: &mut Batch) -> Result<()> {
+        if request.namespaces.as_slice().is_empty() {
+            request.replication = ReplicationMode::Sync;
+            return Ok(());
+        }
+        self.router.with_metadata(|metadata| {
+            request.namespaces.set_epochs(&metadata.namespace_epochs);
+            for &(namespace, _) in request.namespaces.as_slice() {
+                check_identity(metadata, namespace)?;
+                request.replication = request.replication.min(metadata.replication_of(namespace));
+            }
+            Ok(())
+        })
+    }
+
+    /// Executes one request in a proposal of its own.
+    pub(super) async fn write_alone(
+        &self,
+        group: GroupId,
+        mut request: Batch,
+        deadline: Instant,
+    ) -> Result<Replies> {
+        loop {
+            self.apply_namespaces(&mut request)?;
+            let replies = self.write_entry(group, request.clone(), deadline).await?;
+            let Some((refused, group_epoch)) = mismatch_of(&replies) else { return Ok(replies) };
+            let sent = request.namespaces.as_slice().iter().find(|(namespace, _)| *namespace == refused);
+            let request_epoch = sent.map_or(group_epoch, |(_, changed_at)| *changed_at);
+            self.router.await_agreement(group, request_epoch, group_epoch, deadline).await?;
+        }
+    }
+}
