@@ -66,6 +66,15 @@ fn commits_are_atomic_beside_crashes_migrations_and_backups() {
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
+#[test]
+#[ignore = "long: simulates several clusters"]
+fn acknowledged_keys_stay_while_namespaces_and_groups_change() {
+    let mut output = Vec::new();
+    let options = Options { profile: Profile::Namespaces, seconds: Some(8), ..options() };
+    let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut output).unwrap();
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+}
+
 /// Simulates three nodes under a profile that keeps the seed's number of groups: once with one, and once with
 /// three.
 fn assert_valid_with_one_and_three_groups(profile: Profile) {

@@ -21,6 +21,7 @@ use crate::eviction_workload::EvictionWorkload;
 use crate::failover::FailoverLog;
 use crate::invariants::{LogId, Replica};
 use crate::machine::Machine;
+use crate::namespace_workload::NamespaceWorkload;
 use crate::net::{SimNetwork, address};
 use crate::plan::{CacheLimit, Plan};
 use crate::read_through::OriginWorkload;
@@ -56,6 +57,9 @@ pub(crate) struct Cluster {
     clients: Vec<Client>,
     eviction_workload: EvictionWorkload,
     pub(crate) origin: OriginWorkload,
+    pub(crate) namespaces: NamespaceWorkload,
+    /// The most groups that the faults may have added. Their ids follow those of the plan.
+    pub(crate) added_groups: u32,
     pub(crate) loss_workload: LossWorkload,
     requests: Vec<Request>,
     random: StdRng,
@@ -86,6 +90,8 @@ impl Cluster {
             clients,
             eviction_workload: EvictionWorkload::new(seed, &plan),
             origin: OriginWorkload::new(seed, &plan),
+            namespaces: NamespaceWorkload::new(seed, &plan),
+            added_groups: 0,
             loss_workload: LossWorkload::new(seed, &plan),
             requests: Vec::new(),
             random: seed.stream("schedule"),
@@ -213,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// Runs the eviction, relaxed-durability and read-through workloads against the reachable nodes.
+    /// Runs the eviction, namespace, relaxed-durability and read-through workloads against the reachable nodes.
     fn run_side_workloads(&mut self) {
         if self.clients_active {
             let reached =
@@ -221,6 +227,7 @@ impl Cluster {
             let reached: Vec<_> = self.machines.values().filter(reached).collect();
             self.eviction_workload.tick(self.now_ns, &reached);
             self.loss_workload.tick(self.now_ns, &reached);
+            self.namespaces.tick(self.now_ns, &reached);
             self.origin.tick(self.now_ns, &reached);
         }
     }

@@ -53,7 +53,7 @@ impl FailoverLog {
             Fault::Transfer => self.add(Effect::Delay, now_ns, TRANSFER_NS),
             // A group may be left with fewer than three voters, and an interrupted migration blocks its
             // slots.
-            Fault::Members | Fault::MoveSlots | Fault::LostReplies => {
+            Fault::Members | Fault::MoveSlots | Fault::Groups | Fault::LostReplies => {
                 self.add(Effect::Delay, now_ns, u64::MAX)
             }
             Fault::FullDisk => self.add(Effect::Exemption, now_ns, duration_ns),

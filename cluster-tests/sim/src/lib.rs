@@ -38,6 +38,7 @@ mod machine;
 mod majority_liveness;
 #[cfg(feature = "mutants")]
 pub mod mutants;
+mod namespace_workload;
 mod near_cache;
 pub mod net;
 mod observer;

@@ -56,6 +56,10 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
         retry_until_ok(run, numbers[nth % numbers.len()], &name, &read)?;
     }
     eviction_check::check(run)?;
+    run.cluster.namespaces.begin_final_check();
+    run.until("the keys of the changed namespaces are read", WITHIN_NS, |cluster| {
+        cluster.namespaces.read_remaining(&cluster.machines[&numbers[0]])
+    })?;
     replication_modes::check(run, numbers[0])?;
     read_through::check(run)?;
     check_unlocked(run)?;

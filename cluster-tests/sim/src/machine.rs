@@ -13,6 +13,7 @@ use quorate_base::simulation;
 use quorate_base::simulation::TestRng;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
+use quorate_http::NodeInProcess;
 use quorate_snapshots::fault_injection::{FaultySnapshots, FlushFault};
 use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;
@@ -208,6 +209,12 @@ impl Machine {
         {
             process.spawn(work(node.clone()));
         }
+    }
+
+    /// The HTTP API of the node, once it has started.
+    pub(crate) fn http(&self) -> Option<Arc<NodeInProcess>> {
+        let node = self.node()?;
+        Some(self.process()?.http.get_or_init(|| Arc::new(NodeInProcess::new(node.clone()))).clone())
     }
 
     /// Handles a client's request.

@@ -64,7 +64,7 @@ impl ReplicaObserver {
     /// Checks every replica of every running node.
     pub(crate) fn observe(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         for machine in cluster.machines.values().filter(|machine| machine.is_running()) {
-            for group in 0..=cluster.plan.groups {
+            for group in 0..=cluster.plan.groups + cluster.added_groups {
                 self.observe_replica(machine, group, cluster.now_ns)?;
             }
         }

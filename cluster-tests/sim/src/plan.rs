@@ -95,6 +95,8 @@ pub enum Fault {
     /// A node loses the replies to writes that were committed. It retries them after a leader change, a
     /// restart from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
     LostReplies,
+    /// A group is added, or an added one is removed. The plan must also contain [`Fault::MoveSlots`].
+    Groups,
     /// The leader and enough other processes for a majority are killed, and stay down for longer than most
     /// TTLs.
     Outage,
@@ -229,6 +231,8 @@ pub struct Plan {
     pub eviction_keys_max: u64,
     /// Whether the read-through workload runs, with its origin database.
     pub has_origin: bool,
+    /// Whether namespaces are deleted, created and reconfigured.
+    pub changes_namespaces: bool,
     /// Which writes are acknowledged before they are on disk.
     pub durability: DurabilityMode,
     /// Keys of each kind.
@@ -282,6 +286,7 @@ impl Plan {
             checks_staged_leaks: false,
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
+            changes_namespaces: seed.stream("changes namespaces").random_bool(0.3),
             durability: DurabilityMode::None,
             keys: random.random_range(1..=4),
             pause_ns: one_of(random, &[5 * MS, 20 * MS, 60 * MS]),

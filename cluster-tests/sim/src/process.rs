@@ -1,11 +1,13 @@
 //! One simulated process of a node: its runtime, its open log, and the node once it has started.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_cluster::ClusterNode;
 use quorate_cluster::simulation::{Parts, wal_options};
 use quorate_common::api_types::ReadyView;
+use quorate_http::NodeInProcess;
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{LogSteps, SharedLog};
 use tokio::runtime::Runtime;
@@ -30,6 +32,8 @@ pub(crate) struct Process {
     failed: Option<String>,
     /// The near cache of the application next to this node.
     pub(crate) near: NodeNearCache,
+    /// The HTTP API, which is built at its first use.
+    pub(crate) http: OnceLock<Arc<NodeInProcess>>,
     // Declared last, so that the other fields can still use it while they are dropped.
     runtime: Runtime,
 }
@@ -64,6 +68,7 @@ impl Process {
             log,
             failed: None,
             near: NodeNearCache::default(),
+            http: OnceLock::new(),
             runtime,
         })
     }

@@ -45,6 +45,8 @@ pub enum Profile {
     Commits,
     /// Continuous slot migrations, with leader changes.
     Slots,
+    /// Namespaces, their settings and the number of groups change while nodes are paused, cut off or slow.
+    Namespaces,
     /// Read-through from an origin database, with leader changes and slot migrations.
     Origin,
     /// All writes are `semi-sync`. In addition to the generated faults, minorities lose power and any
@@ -126,6 +128,7 @@ impl Profile {
             Self::Transactions => "transactions",
             Self::Commits => "commits",
             Self::Slots => "slots",
+            Self::Namespaces => "namespaces",
             Self::Origin => "origin",
             Self::SemiSync => "semi-sync",
             Self::Blackout => "blackout",
@@ -172,6 +175,7 @@ impl Plan {
             faults_during_bootstrap: false,
             chunk_bytes: CHUNK_BYTES,
             large_value_clients: 0,
+            changes_namespaces: false,
             checks_majority_liveness: false,
             ..self.clone()
         };
@@ -326,6 +330,31 @@ impl Plan {
                     Fault::Kill,
                 ],
                 fault_interval_ns: 200 * MS,
+                ..calm
+            },
+            Profile::Namespaces => Self {
+                changes_namespaces: true,
+                nodes: if seed.0.is_multiple_of(2) { 5 } else { 3 },
+                groups: 2,
+                replication_factor: 3,
+                clients: 2,
+                txn_clients: calm.txn_clients.min(1),
+                eviction_keys_max: 0,
+                has_origin: false,
+                pause_ns: 60 * MS,
+                faults: vec![
+                    Fault::Pause,
+                    Fault::Pause,
+                    Fault::Halves,
+                    Fault::IsolateLeader,
+                    Fault::SlowSync,
+                    Fault::Kill,
+                    Fault::MoveSlots,
+                    Fault::Groups,
+                    Fault::Groups,
+                ],
+                fault_interval_ns: 900 * MS,
+                fault_duration_ns: 2500 * MS,
                 ..calm
             },
             Profile::Origin => Self {

@@ -105,6 +105,7 @@ impl Run {
         if let Some(detail) = panics::take() {
             return Err(Violation::new("panic", detail));
         }
+        self.cluster.namespaces.check()?;
         if self.cluster.plan.large_value_clients > 0 {
             self.staged_chunks_max = self.staged_chunks_max.max(self.cluster.staged_chunks());
         }

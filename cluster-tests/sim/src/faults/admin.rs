@@ -57,6 +57,20 @@ impl Nemesis {
         });
     }
 
+    /// Requests another group through node `number`, or the removal of one that was added.
+    pub(super) fn change_groups(&mut self, cluster: &mut Cluster, number: u64) {
+        let initial_groups = cluster.plan.groups;
+        let prefers_removal = self.random.random_bool(0.6);
+        cluster.added_groups += 1;
+        let Some(machine) = cluster.machines.get(&number) else { return };
+        machine.spawn(move |node| async move {
+            match node.data_groups().into_iter().find(|group| *group > initial_groups) {
+                Some(added) if prefers_removal => drop(node.migration().remove_group(added).await),
+                _ => drop(node.migration().add_groups(1).await),
+            }
+        });
+    }
+
     /// Turns a machine off for good.
     pub(crate) fn destroy(&mut self, cluster: &mut Cluster, number: u64) {
         self.lost.push(number);

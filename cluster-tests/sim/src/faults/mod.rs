@@ -194,6 +194,7 @@ impl Nemesis {
             Fault::Reset => drop(cluster.network.reset_one(&mut self.random)),
             Fault::Transfer | Fault::Snapshot | Fault::Members => self.change(fault, cluster, number),
             Fault::Replace => self.replace(cluster, number),
+            Fault::Groups => self.change_groups(cluster, number),
             Fault::MoveSlots => self.move_slots(cluster, number),
             Fault::LateResponses => self.transfer_with_late_responses(cluster),
             Fault::LateTransfer => self.transfer_with_late_vote_requests(cluster),

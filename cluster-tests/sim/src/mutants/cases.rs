@@ -107,6 +107,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::PopIgnoresOtherKeys, 100, Profile::Redis),
     case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
     case(Mutant::ForwardTwice, 12, Profile::CoordinatorCrash),
+    case(Mutant::AcceptOldNamespace, 40, Profile::Namespaces),
 ];
 
 /// Every profile that a case may use.
