@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate_base::NodeId;
 use quorate_common::task_supervision::TaskMonitor;
+use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -36,6 +37,7 @@ pub(super) struct TransportContext {
     /// A counter that increases whenever a peer's health state changes.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
+    process: OnceLock<u64>,
     started: Instant,
     runtime: Handle,
     stop: watch::Sender<bool>,
@@ -56,6 +58,7 @@ impl TransportContext {
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),
+            process: OnceLock::new(),
             started: Instant::now(),
             runtime: Handle::current(),
             stop: watch::Sender::new(false),
@@ -73,6 +76,11 @@ impl TransportContext {
     /// connect, although its probes succeed and it therefore stays chosen.
     pub(super) fn dial_timeout(&self, peer: NodeId) -> Duration {
         self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
+    }
+
+    /// Returns a random number that distinguishes this process from others with the same node id.
+    pub(super) fn process(&self) -> u64 {
+        *self.process.get_or_init(random::bits64)
     }
 
     /// Returns the cluster id of this node, or 0 if it has none yet.

@@ -66,7 +66,7 @@ impl From<CallError> for NoConnection {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum DialError {
+pub(super) enum DialError {
     #[error(transparent)]
     Ended(#[from] CloseReason),
     #[error("the peer refused the connection: {0}")]
@@ -117,6 +117,18 @@ async fn introduce(
     kind: FrameKind,
     hello: Hello,
 ) -> Result<Dialled, DialError> {
+    let (mut stream, mut reader) = connect(context, hop, hello).await?;
+    let frame = PeerFrame::control(kind, hello.to_bytes());
+    let welcome = greet(context, &mut stream, &mut reader, frame, &hello).await?;
+    Ok(Dialled { stream, reader, announced: hello.cluster, peer_cluster: welcome.cluster })
+}
+
+/// Opens a connection on which `hello` can be sent next. A relay connects it to the expected node.
+pub(super) async fn connect(
+    context: &TransportContext,
+    hop: &FirstHop,
+    hello: Hello,
+) -> Result<(PeerStream, FrameReader), DialError> {
     let mut stream = context.net.connect(&hop.addr).await?;
     stream.set_nodelay()?;
     let mut reader = FrameReader::default();
@@ -129,9 +141,7 @@ async fn introduce(
         let greeted = greet(context, &mut stream, &mut reader, frame, &to_relay).await;
         greeted.map_err(|error| DialError::Relay(Box::new(error)))?;
     }
-    let frame = PeerFrame::control(kind, hello.to_bytes());
-    let welcome = greet(context, &mut stream, &mut reader, frame, &hello).await?;
-    Ok(Dialled { stream, reader, announced: hello.cluster, peer_cluster: welcome.cluster })
+    Ok((stream, reader))
 }
 
 /// Sends the frame that contains `hello`, and checks the response.

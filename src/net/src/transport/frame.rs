@@ -40,10 +40,14 @@ pub(super) enum FrameKind {
     RelayHello,
     /// Replaces `Hello` if the accepting end is to make the calls on this connection.
     ReverseHello,
+    /// Replaces `Hello` if the dialling end only wants to know which process listens at the address.
+    IdentityQuery,
+    /// The response to `IdentityQuery`.
+    Identity,
 }
 
 impl FrameKind {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 17] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -59,6 +63,8 @@ impl FrameKind {
         Self::Pong,
         Self::RelayHello,
         Self::ReverseHello,
+        Self::IdentityQuery,
+        Self::Identity,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {

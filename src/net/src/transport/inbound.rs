@@ -28,7 +28,7 @@ use super::options::{
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, Lane, TransportShared, relay};
+use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, relay};
 use crate::admission::{ConnectionAdmission, Ticket};
 use crate::tls::AcceptError;
 
@@ -87,11 +87,7 @@ async fn connect_in_reverse(
     }
 }
 
-pub(super) async fn accept_all(
-    shared: Arc<TransportShared>,
-    mut listener: PeerListener,
-    handler: Arc<dyn Handler>,
-) {
+pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerListener) {
     let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
     let handshakes = ConnectionAdmission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
     let mut backoff = BACKOFF_MIN;
@@ -113,13 +109,12 @@ pub(super) async fn accept_all(
             continue;
         };
         let peer = Arc::clone(&shared);
-        let handler = Arc::clone(&handler);
         let Some((ticket, displaced)) = handshakes.admit() else { continue };
         shared.context.spawn(async move {
             tokio::select! {
                 biased;
                 () = displaced.wait(std::future::pending()) => {}
-                () = serve(peer, stream, handler, permit, ticket) => {}
+                () = serve(peer, stream, permit, ticket) => {}
             }
         });
         // A displaced connection releases its descriptor and its permit only when its task runs.
@@ -130,19 +125,26 @@ pub(super) async fn accept_all(
 async fn serve(
     shared: Arc<TransportShared>,
     accepted: PeerStream,
-    handler: Arc<dyn Handler>,
     permit: OwnedSemaphorePermit,
     handshake_ticket: Ticket,
 ) {
     let Some(mut stream) = secure(&shared, accepted).await else { return };
     let mut reader = FrameReader::default();
-    let greeting = handshake(&shared, &mut stream, &mut reader);
-    let (hello, purpose) = match timeout(shared.context.tuning.hello, greeting).await {
-        Ok(Ok(greeted)) => greeted,
-        Ok(Err(reason)) => return tracing::info!(%reason, "refused a peer connection"),
-        Err(_) => return tracing::info!("closed a peer connection: the handshake timed out"),
-    };
+    let Some(frame) = handshake_step(&shared, first_frame(&mut stream, &mut reader)).await else { return };
     drop(handshake_ticket);
+    if frame.kind == FrameKind::IdentityQuery {
+        handshake_step(&shared, duplicate::respond(&shared, &mut stream, frame)).await;
+        return;
+    }
+    let handler = tokio::select! {
+        biased;
+        handler = shared.await_handler() => handler,
+        // A peer sends nothing more before its welcome, so it has stopped waiting for this node to start.
+        _ = reader.read(&mut stream, HELLO_BYTES_MAX) => None,
+    };
+    let Some(handler) = handler else { return };
+    let greeting = respond_to_hello(&shared, &mut stream, frame);
+    let Some((hello, purpose)) = handshake_step(&shared, greeting).await else { return };
     match purpose {
         ConnectionPurpose::Calls => {}
         ConnectionPurpose::Reverse { announced } => {
@@ -210,16 +212,35 @@ async fn secure(shared: &TransportShared, accepted: PeerStream) -> Option<PeerSt
     None
 }
 
-async fn handshake(
+/// Runs one step of a handshake with a timeout, and logs its failure.
+async fn handshake_step<T>(
     shared: &TransportShared,
-    stream: &mut PeerStream,
-    reader: &mut FrameReader,
-) -> Result<(Hello, ConnectionPurpose), CloseReason> {
+    step: impl Future<Output = Result<T, CloseReason>>,
+) -> Option<T> {
+    match timeout(shared.context.tuning.hello, step).await {
+        Ok(Ok(result)) => return Some(result),
+        Ok(Err(reason)) => tracing::info!(%reason, "refused a peer connection"),
+        Err(_) => tracing::info!("closed a peer connection: the handshake timed out"),
+    }
+    None
+}
+
+async fn first_frame(stream: &mut PeerStream, reader: &mut FrameReader) -> Result<PeerFrame, CloseReason> {
     stream.set_nodelay()?;
     let frame = reader.read(stream, HELLO_BYTES_MAX).await?;
-    if !matches!(frame.kind, FrameKind::Hello | FrameKind::ReverseHello | FrameKind::RelayHello) {
-        return Err(CloseReason::Unexpected(frame.kind));
+    match frame.kind {
+        FrameKind::Hello | FrameKind::ReverseHello | FrameKind::RelayHello | FrameKind::IdentityQuery => {
+            Ok(frame)
+        }
+        other => Err(CloseReason::Unexpected(other)),
     }
+}
+
+async fn respond_to_hello(
+    shared: &TransportShared,
+    stream: &mut PeerStream,
+    frame: PeerFrame,
+) -> Result<(Hello, ConnectionPurpose), CloseReason> {
     let welcome = Welcome { node: shared.context.node, cluster: shared.context.cluster() };
     let checked = check_hello(shared, frame, welcome).await;
     let response = match &checked {

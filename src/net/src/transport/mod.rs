@@ -21,6 +21,7 @@
 mod connection;
 mod context;
 mod dial;
+mod duplicate;
 mod failure_detector;
 pub mod failure_detector_state;
 mod fragment;
@@ -47,6 +48,7 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +58,7 @@ use quorate_base::NodeId;
 use quorate_common::task_supervision::TaskMonitor;
 use tokio::sync::watch;
 
+pub use self::duplicate::Duplicate;
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::Hello;
@@ -157,16 +160,32 @@ impl Transport {
         *self.shared.listener.lock() = None;
     }
 
-    /// Starts to accept peers. Only the first call has an effect, and none after [`Self::shutdown`].
-    pub fn serve(&self, handler: Arc<dyn Handler>) {
+    /// Starts to accept connections, so that [`Self::find_duplicate`] finds this node while it starts. All
+    /// other connections wait for [`Self::serve`]. From now on, only [`Self::shutdown`] closes the listener.
+    pub fn accept(&self) {
         let shared = &self.shared;
         let Some(listener) = shared.listener.lock().take() else { return };
+        shared.context.spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener));
+    }
+
+    /// Searches for another process with this node's id and cluster id: at `addrs`, and through each peer
+    /// that responds at one of them. Returns `None` as soon as all queries have ended without finding one,
+    /// or after `timeout`.
+    pub async fn find_duplicate(&self, addrs: &BTreeSet<String>, timeout: Duration) -> Option<Duplicate> {
+        tokio::time::timeout(timeout, duplicate::find(&self.shared.context, addrs)).await.ok()?
+    }
+
+    /// Starts to serve peers. Only the first call has an effect, and none after [`Self::shutdown`].
+    pub fn serve(&self, handler: Arc<dyn Handler>) {
+        let shared = &self.shared;
+        if shared.context.is_stopped() || *shared.is_serving.borrow() {
+            return;
+        }
         *shared.handler.lock() = Some(Arc::clone(&handler));
-        let in_reverse = inbound::serve_in_reverse(shared.clone(), Arc::clone(&handler));
+        shared.is_serving.send_replace(true);
+        let in_reverse = inbound::serve_in_reverse(shared.clone(), handler);
         shared.context.spawn_essential("reverse connections", in_reverse);
-        shared
-            .context
-            .spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener, handler));
+        self.accept();
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
     }
 

@@ -34,8 +34,7 @@ pub(super) const REDIAL_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of inbound peer connections: three lanes from each node, plus headroom for connections that
 /// are being replaced.
 pub(super) const INBOUND_CONNECTIONS_MAX: usize = 6 * quorate_common::limits::NODES_MAX;
-/// The most connections to the peer port that have not completed their handshake. A further one displaces the
-/// oldest.
+/// The most connections to the peer port that have not sent their hello. A further one displaces the oldest.
 pub(super) const PEER_HANDSHAKES_MAX: usize = 64;
 /// Maximum number of connections that a node relays for its peers.
 pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NODES_MAX;

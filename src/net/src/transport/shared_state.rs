@@ -10,7 +10,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::context::TransportContext;
 use super::network_backend::PeerListener;
@@ -30,6 +30,8 @@ pub(super) struct TransportShared {
     pub(super) relay_permits: Arc<Semaphore>,
     pub(super) listener: Mutex<Option<PeerListener>>,
     pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
+    /// Whether the handler has been set.
+    pub(super) is_serving: watch::Sender<bool>,
 }
 
 /// The other end of an accepted connection.
@@ -55,7 +57,14 @@ impl TransportShared {
             relay_permits: Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX)),
             listener: Mutex::new(Some(listener)),
             handler: Mutex::new(None),
+            is_serving: watch::Sender::new(false),
         })
+    }
+
+    /// Waits until the node serves its peers. Returns `None` if it has shut down since.
+    pub(super) async fn await_handler(&self) -> Option<Arc<dyn Handler>> {
+        self.is_serving.subscribe().wait_for(|is_serving| *is_serving).await.ok()?;
+        self.handler.lock().clone()
     }
 
     pub(super) fn record_contact(&self, node: NodeId) {

@@ -1,6 +1,7 @@
 //! Tests of the whole transport over loopback.
 
 mod calls;
+mod duplicate;
 mod failures;
 mod handshake;
 mod harness;

@@ -1,0 +1,116 @@
+//! Finds another process that runs as this node, in this node's cluster.
+//!
+//! ```text
+//! query     a hello
+//! identity  node u64 | cluster u128 | process u64 | serving u8
+//! ```
+//! A query replaces the handshake, and the connection ends with its response. So a node can respond while it
+//! is starting, and no failure detector mistakes the sender for the node whose id it has.
+
+use std::collections::BTreeSet;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use quorate_base::NodeId;
+use tokio::io::AsyncWriteExt as _;
+
+use super::connection::CloseReason;
+use super::context::TransportContext;
+use super::dial::{DialError, FirstHop, connect};
+use super::frame::{FrameKind, PeerFrame};
+use super::handshake::{HandshakeError, Hello};
+use super::network_backend::PeerStream;
+use super::options::HELLO_BYTES_MAX;
+use super::{Lane, TransportShared};
+
+/// The route over which another process has responded with this node's id and cluster id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Duplicate {
+    /// The address to which this node connected.
+    pub addr: String,
+    /// The node at that address, if it has relayed the query.
+    pub relay: Option<NodeId>,
+}
+
+/// The response to an identity query.
+#[derive(Debug, Clone, Copy)]
+struct ProcessIdentity {
+    node: NodeId,
+    cluster: u128,
+    process: u64,
+    /// Whether the node has finished starting, and therefore relays connections.
+    is_serving: bool,
+}
+
+impl ProcessIdentity {
+    fn to_bytes(self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u64_le(self.node);
+        out.put_u128_le(self.cluster);
+        out.put_u64_le(self.process);
+        out.put_u8(self.is_serving.into());
+        out.freeze()
+    }
+
+    fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
+        Ok(Self {
+            node: body.try_get_u64_le()?,
+            cluster: body.try_get_u128_le()?,
+            process: body.try_get_u64_le()?,
+            is_serving: body.try_get_u8()? != 0,
+        })
+    }
+}
+
+/// Responds to an identity query.
+pub(super) async fn respond(
+    shared: &TransportShared,
+    stream: &mut PeerStream,
+    query: PeerFrame,
+) -> Result<(), CloseReason> {
+    Hello::from_bytes(query.body)?;
+    let identity = ProcessIdentity {
+        node: shared.context.node,
+        cluster: shared.context.cluster(),
+        process: shared.context.process(),
+        is_serving: *shared.is_serving.borrow(),
+    };
+    stream.write_all(&PeerFrame::control(FrameKind::Identity, identity.to_bytes()).to_bytes()).await?;
+    Ok(stream.flush().await?)
+}
+
+/// Queries all addresses concurrently, and returns the first duplicate. The caller limits the time.
+pub(super) async fn find(context: &TransportContext, addrs: &BTreeSet<String>) -> Option<Duplicate> {
+    let query_over = |hop: FirstHop| async move { (query(context, &hop).await, hop) };
+    let mut queries = FuturesUnordered::new();
+    for addr in addrs {
+        queries.push(query_over(FirstHop::direct(addr)));
+    }
+    while let Some((response, FirstHop { addr, relay })) = queries.next().await {
+        match response {
+            Err(error) => tracing::debug!(addr, ?relay, %error, "an identity query got no response"),
+            // The address has passed to another cluster, or it is another name of this process.
+            Ok(other) if !context.is_same_cluster(other.cluster) || other.process == context.process() => {}
+            Ok(other) if other.node == context.node => return Some(Duplicate { addr, relay }),
+            // The peer may know a newer address of this node's id, or have a link that this node lacks.
+            Ok(peer) if peer.is_serving && relay.is_none() => {
+                queries.push(query_over(FirstHop { addr, relay: Some(peer.node) }));
+            }
+            Ok(_) => {}
+        }
+    }
+    None
+}
+
+async fn query(context: &TransportContext, hop: &FirstHop) -> Result<ProcessIdentity, DialError> {
+    let hello = Hello { cluster: context.cluster(), ..Hello::new(Lane::Control, context.node, context.node) };
+    let (mut stream, mut reader) = connect(context, hop, hello).await?;
+    stream.write_all(&PeerFrame::control(FrameKind::IdentityQuery, hello.to_bytes()).to_bytes()).await?;
+    stream.flush().await?;
+    let response = reader.read(&mut stream, HELLO_BYTES_MAX).await?;
+    match response.kind {
+        FrameKind::Identity => Ok(ProcessIdentity::from_bytes(response.body)?),
+        other => Err(CloseReason::Unexpected(other).into()),
+    }
+}

@@ -1,0 +1,89 @@
+//! The search for another process with a node's id, and the behaviour of a node that is still starting.
+
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+
+use super::super::frame::{FrameKind, PeerFrame};
+use super::super::{Duplicate, Net, Transport, TransportConfig};
+use super::harness::*;
+
+const CLUSTER: u128 = HELLO.cluster;
+
+/// Returns a node without a cluster, which does not serve yet.
+async fn fresh(node: u64) -> Transport {
+    let config = TransportConfig { node, listen: any_port(), net: Net::Tcp, heartbeat: LONG };
+    let transport = Transport::bind(config).await.unwrap();
+    transport.accept();
+    transport
+}
+
+async fn starting(node: u64, cluster: u128) -> Transport {
+    let transport = fresh(node).await;
+    transport.set_cluster(cluster);
+    transport
+}
+
+/// Searches at the address of `other`. Fails if the search waits for its timeout.
+async fn find(from: &Transport, other: &Transport) -> Option<Duplicate> {
+    let addrs = [other.local_addr().to_string()].into();
+    tokio::time::timeout(LONG, from.find_duplicate(&addrs, 2 * LONG)).await.unwrap()
+}
+
+#[tokio::test]
+async fn original_is_found_while_it_starts_and_while_it_serves() {
+    let original = starting(1, CLUSTER).await;
+    let copy = starting(1, CLUSTER).await;
+    let expected = Some(Duplicate { addr: original.local_addr().to_string(), relay: None });
+    assert_eq!(find(&copy, &original).await, expected);
+    original.serve(echo());
+    assert_eq!(find(&copy, &original).await, expected);
+    original.shutdown().await;
+    assert_eq!(find(&copy, &original).await, None);
+}
+
+#[tokio::test]
+async fn own_process_other_nodes_and_other_clusters_are_not_duplicates() {
+    let node = starting(1, CLUSTER).await;
+    for other in [node.clone(), starting(2, CLUSTER).await, starting(1, CLUSTER + 1).await, fresh(1).await] {
+        assert_eq!(find(&node, &other).await, None, "{other:?}");
+    }
+}
+
+#[tokio::test]
+async fn peer_relays_the_query_but_its_memory_proves_nothing() {
+    let original = starting(1, CLUSTER).await;
+    let copy = starting(1, CLUSTER).await;
+    let peer = starting(2, CLUSTER).await;
+    peer.serve(echo());
+    introduce(&peer, 1, &original);
+    let relayed = Duplicate { addr: peer.local_addr().to_string(), relay: Some(2) };
+    assert_eq!(find(&copy, &peer).await, Some(relayed));
+    assert_eq!(find(&original, &peer).await, None, "the query returns to its sender");
+    assert_eq!(peer.last_contact(1), None, "a query is no sign of life");
+    original.shutdown().await;
+    assert_eq!(find(&copy, &peer).await, None);
+}
+
+#[tokio::test]
+async fn silent_address_proves_nothing_and_hides_no_duplicate() {
+    let silent = TcpListener::bind(any_port()).await.unwrap();
+    let silent = silent.local_addr().unwrap().to_string();
+    let original = starting(1, CLUSTER).await;
+    let copy = starting(1, CLUSTER).await;
+    assert_eq!(copy.find_duplicate(&[silent.clone()].into(), Duration::from_millis(20)).await, None);
+    let both = [silent, format!("localhost:{}", original.local_addr().port())].into();
+    assert!(copy.find_duplicate(&both, LONG).await.is_some());
+}
+
+#[tokio::test]
+async fn peer_of_a_starting_node_is_welcomed_only_once_it_serves() {
+    let node = starting(2, CLUSTER).await;
+    let mut peer = Raw::dial(&node).await;
+    peer.write(PeerFrame::control(FrameKind::Hello, HELLO.to_bytes())).await;
+    // The node has read the hello by the time that it responds on a later connection.
+    find(&node, &node).await;
+    assert_eq!(node.stats().inbound, 0);
+    node.serve(echo());
+    assert_eq!(peer.read().await.unwrap().kind, FrameKind::Welcome);
+}
