@@ -23,6 +23,7 @@ use raft_store::SnapshotPreloads;
 use tokio::time::Instant;
 
 use crate::cluster_node::ClusterNode;
+use crate::membership::copy_check;
 use crate::start::{Opened, log_options};
 use crate::start_progress::StartProgress;
 
@@ -54,6 +55,7 @@ impl ClusterNode {
     /// If the data directory belongs to another node, the stores are corrupt, or the peer address is in use.
     pub async fn start_simulated(config: Config, http: SocketAddr, parts: Parts) -> anyhow::Result<Self> {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
+        copy_check::refuse_known_copy(&config, &identity.identity)?;
         let Parts { net, log, snapshots, free_bytes } = parts;
         let node = config.id;
         let listen = config.peer;
@@ -61,6 +63,7 @@ impl ClusterNode {
         let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(config.heartbeat);
         let transport =
             Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
+        copy_check::respond_to_copies(&identity.identity, &transport)?;
         let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
         let security = Security::default();
         let loads = SnapshotPreloads::begin(&snapshots);
@@ -76,7 +79,12 @@ impl ClusterNode {
             generation: None,
             client_memory,
         };
-        Self::start_with(config, http, opened, &StartProgress::default()).await
+        let listening = opened.transport.clone();
+        let started = Self::start_with(config, http, opened, &StartProgress::default()).await;
+        if started.is_err() {
+            listening.shutdown().await;
+        }
+        started
     }
 
     /// Returns the groups with an open replica on this node, in order.

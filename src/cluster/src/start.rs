@@ -31,6 +31,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::cluster_node::ClusterNode;
 use crate::configured;
 use crate::control_plane::ControlPlane;
+use crate::membership::copy_check;
 use crate::membership::own_address::announced;
 use crate::peer_server::PeerHandler;
 use crate::recovery::finish::finish_recovery;
@@ -67,6 +68,7 @@ impl ClusterNode {
             "`quorate repair --recover` was interrupted in {}; run the same command again",
             config.data_dir.display()
         );
+        copy_check::refuse_known_copy(&config, &identity.identity)?;
         let in_cluster = identity.identity.cluster.is_some();
         let mut peers = identity.identity.cluster.iter().flat_map(|cluster| cluster.peers.keys());
         anyhow::ensure!(
@@ -83,13 +85,31 @@ impl ClusterNode {
         if !config.accepts_peers {
             transport.refuse_peers();
         }
-        let Stores { log, snapshots, loads } = open_stores(&config, in_cluster, progress.clone()).await?;
-        generation.advance();
-        let generation = Some(generation);
-        let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
-        let opened =
-            Opened { identity, transport, security, log, snapshots, loads, disk, generation, client_memory };
-        Self::start_with(config, http, opened, &progress).await
+        copy_check::respond_to_copies(&identity.identity, &transport)?;
+        let listening = transport.clone();
+        let start = async move {
+            let Stores { log, snapshots, loads } = open_stores(&config, in_cluster, progress.clone()).await?;
+            generation.advance();
+            let generation = Some(generation);
+            let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
+            let opened = Opened {
+                identity,
+                transport,
+                security,
+                log,
+                snapshots,
+                loads,
+                disk,
+                generation,
+                client_memory,
+            };
+            Self::start_with(config, http, opened, &progress).await
+        };
+        let started = start.await;
+        if started.is_err() {
+            listening.shutdown().await;
+        }
+        started
     }
 
     /// Starts a node whose stores and network are open.
@@ -99,8 +119,17 @@ impl ClusterNode {
         opened: Opened,
         progress: &StartProgress,
     ) -> anyhow::Result<Self> {
-        let Opened { identity, transport, security, log, snapshots, loads, disk, generation, client_memory } =
-            opened;
+        let Opened {
+            mut identity,
+            transport,
+            security,
+            log,
+            snapshots,
+            loads,
+            disk,
+            generation,
+            client_memory,
+        } = opened;
         client_memory.set_limit(config.client_bytes());
         let plan = config.memory_plan();
         let raft = settings(config.heartbeat, config.election_min, config.election_max);
@@ -131,6 +160,14 @@ impl ClusterNode {
                 .resp_cluster
                 .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
+        if let Err(refusal) = copy_check::check(&config, &mut identity, &transport, &me.peer).await {
+            // After a reboot, a log that was left open would count as having lost its unsynced entries.
+            let log = deps.log.clone();
+            if let Err(error) = blocking::run(move || log.close()).await? {
+                tracing::warn!(%error, "the log was not closed cleanly");
+            }
+            return Err(refusal);
+        }
         let user_settings = UserSettings::load(&config)?;
         let stored_identity = identity.identity.clone();
         let storage = Storage::new(Arc::new(config), deps, identity, disk, generation);

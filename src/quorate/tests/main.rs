@@ -5,6 +5,7 @@ mod architecture;
 mod auth;
 mod backup;
 mod client_library;
+mod copied_cluster;
 mod corrupt_data_dir;
 mod graceful_shutdown;
 mod http;

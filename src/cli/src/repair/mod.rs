@@ -45,6 +45,10 @@ pub(crate) struct RepairArgs {
     /// group
     #[arg(long, group = "action", value_name = "GROUP:NAMESPACE:KEY")]
     remove_key: Option<KeyAddress>,
+    /// Let a data directory that was refused as a copy take the place of its original, which must never run
+    /// again
+    #[arg(long, group = "action")]
+    replace_original: bool,
     /// Do not prompt for confirmation
     #[arg(long)]
     yes: bool,
@@ -67,6 +71,9 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     if let Some(address) = &args.remove_key {
         return crate::block_on(poison_removal::remove_key(args, address, output));
     }
+    if args.replace_original {
+        return crate::block_on(replace_original(args, output));
+    }
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
         return crate::block_on(report_intact_log(args, output));
     };
@@ -83,6 +90,28 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     Ok(())
 }
 
+async fn replace_original(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    let was_copy = node.original().is_some();
+    let replaced = node.original().map_or(Ok(()), |original| {
+        let plan = format!(
+            "This copy takes the place of the node that was running {original}, which must never run \
+             again. The copy lacks the writes that the original has acknowledged since, so the cluster can \
+             lose them."
+        );
+        confirm_unless(args.yes, &plan)?;
+        node.replace_original().map_err(failed)
+    });
+    node.close().await.map_err(failed)?;
+    replaced?;
+    let text = if was_copy {
+        "Start the node. It stops again if it finds its original running."
+    } else {
+        "Nothing was changed: this data directory is not marked as a copy."
+    };
+    Ok(output.result(text, &json!({ "was_copy": was_copy, "message": text }))?)
+}
+
 async fn report_intact_log(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let mut text =
         "The log is intact: start the node. A corrupt snapshot is replaced automatically from the \
@@ -91,6 +120,12 @@ async fn report_intact_log(args: &RepairArgs, mut output: Output) -> Result<(), 
     let mut corrupt = Vec::new();
     // A node that never joined a cluster has no snapshots.
     if let Ok(node) = OfflineNode::open(&args.data_dir).await {
+        if let Some(original) = node.original() {
+            text = format!(
+                "The log is intact, but this is a copy of the node that was running {original}. It starts \
+                 only after --replace-original."
+            );
+        }
         for (group, reason) in node.unloadable_groups().map_err(failed)? {
             text += &format!("\nGroup {group} needs a peer's snapshot: {reason}");
             corrupt.push(json!({ "group": group, "reason": reason.to_string() }));

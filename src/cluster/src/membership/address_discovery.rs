@@ -18,6 +18,7 @@ use quorate_common::api_types::NodeSpec;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::rpc;
+use quorate_node::storage::identity::OwnAddress;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_util::random;
 
@@ -185,17 +186,38 @@ impl AddressDiscovery {
         let current = |metadata: &ClusterMetadata| {
             metadata.nodes.get(&self.storage.id).is_none_or(|me| me.spec(self.storage.id) == self.me)
         };
-        if metadata.is_some_and(current) {
-            return;
-        }
-        let written = self.metadata.update(|metadata| {
-            if current(metadata) || metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
-                return Ok(MetadataChange::Keep(()));
+        let is_member = |metadata: &ClusterMetadata| metadata.nodes.contains_key(&self.storage.id);
+        let is_published = match metadata {
+            Some(metadata) if current(metadata) => Ok(is_member(metadata)),
+            _ => {
+                let update = self.metadata.update(|metadata| {
+                    if current(metadata) {
+                        return Ok(MetadataChange::Keep(is_member(metadata)));
+                    }
+                    if metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
+                        return Ok(MetadataChange::Keep(false));
+                    }
+                    Ok(MetadataChange::Write(true))
+                });
+                update.await
             }
-            Ok(MetadataChange::Write(()))
-        });
-        if let Err(error) = written.await {
-            tracing::debug!(%error, "failed to publish this node's addresses; will retry");
+        };
+        match is_published {
+            Ok(true) => self.record_own_address(),
+            Ok(false) => {}
+            Err(error) => tracing::debug!(%error, "failed to publish this node's addresses; will retry"),
+        }
+    }
+
+    /// Completes a move, so that later starts at this address skip the [copy check](super::copy_check).
+    fn record_own_address(&self) {
+        let address = OwnAddress::recorded(&self.me.peer);
+        let mut file = self.storage.identity.lock();
+        if self.storage.own_config.accepts_peers
+            && file.identity.address != address
+            && let Err(error) = file.set_address(address)
+        {
+            tracing::warn!("failed to save this node's address: {error:#}");
         }
     }
 }

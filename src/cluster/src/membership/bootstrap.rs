@@ -372,8 +372,7 @@ impl Bootstrap {
 
     /// Makes this node part of a cluster, first on disk and then in the transport.
     pub(crate) fn enter(&self, membership: ClusterMembership) -> anyhow::Result<()> {
-        let cluster_id =
-            u128::from_str_radix(&membership.cluster_id, 16).context("cluster ids are hexadecimal")?;
+        let cluster_id = membership.numeric_id()?;
         self.storage.identity.lock().set_cluster(membership.clone())?;
         self.storage.transport.set_cluster(cluster_id);
         for (&node, addr) in membership.peers.iter().filter(|(node, _)| **node != self.storage.id) {

@@ -153,6 +153,19 @@ impl OfflineNode {
         IdentityFile::open(&self.data_dir, self.identity.node)?.set_repairs(repairs)
     }
 
+    /// Describes where the original was found running, if the data directory is marked as a copy.
+    pub fn original(&self) -> Option<&str> {
+        self.identity.original.as_deref()
+    }
+
+    /// Durably removes the mark of a copy. The node is marked again if it still finds its original.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn replace_original(&self) -> anyhow::Result<()> {
+        IdentityFile::open(&self.data_dir, self.identity.node)?.set_original(None)
+    }
+
     /// Closes the log.
     ///
     /// # Errors

@@ -30,6 +30,13 @@ pub struct NodeIdentity {
     pub(crate) store: String,
     /// The node's cluster, or `None` before it has joined one.
     pub cluster: Option<ClusterMembership>,
+    /// The peer address that the node advertises.
+    #[serde(default)]
+    pub address: OwnAddress,
+    /// If the data directory is a copy, a description of where its original was found running. The node does
+    /// not start while this is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<String>,
     /// For each group that this node has left, where its log ended when it was deleted.
     pub floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
@@ -49,6 +56,23 @@ pub struct NodeIdentity {
     /// seen before.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_dumps: BTreeSet<String>,
+}
+
+/// The peer addresses that a node has advertised. A copy of its data directory searches for it there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnAddress {
+    /// The last address of this data directory that the cluster has accepted. It is `None` if the node has
+    /// never listened for peers.
+    pub recorded: Option<String>,
+    /// The address of a later start, which the cluster has not accepted yet.
+    pub pending: Option<String>,
+}
+
+impl OwnAddress {
+    /// Returns the state of a node whose cluster has accepted `address`.
+    pub fn recorded(address: &str) -> Self {
+        Self { recorded: Some(address.to_owned()), pending: None }
+    }
 }
 
 /// The values of a node's configuration that the cluster stores too, so that the next start can tell which
@@ -89,6 +113,16 @@ pub struct ClusterMembership {
     pub bootstrap: Option<BootstrapPlan>,
     /// The last known addresses at which the other nodes listen for peers.
     pub peers: BTreeMap<NodeId, String>,
+}
+
+impl ClusterMembership {
+    /// Returns the cluster id as the transport uses it.
+    ///
+    /// # Errors
+    /// If the id is not a hexadecimal number.
+    pub fn numeric_id(&self) -> anyhow::Result<u128> {
+        u128::from_str_radix(&self.cluster_id, 16).context("cluster ids are hexadecimal")
+    }
 }
 
 /// The node's identity, and the path of the file that stores it.
@@ -144,6 +178,8 @@ impl IdentityFile {
             node,
             store: random_id(),
             cluster: None,
+            address: OwnAddress::default(),
+            original: None,
             floors: BTreeMap::new(),
             repairs: ManualRepairs::default(),
             diverged: BTreeMap::new(),
@@ -174,6 +210,22 @@ impl IdentityFile {
             membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
         self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
+    }
+
+    /// Durably replaces [`NodeIdentity::address`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_address(&mut self, address: OwnAddress) -> anyhow::Result<()> {
+        self.set(NodeIdentity { address, ..self.identity.clone() })
+    }
+
+    /// Durably marks the data directory as a copy or, with `None`, removes the mark.
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_original(&mut self, original: Option<String>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { original, ..self.identity.clone() })
     }
 
     /// Durably assigns the disk to the cluster that a recovery creates.

@@ -42,7 +42,18 @@ impl Certs {
     /// Issues a certificate, replacing any with the same name.
     pub(crate) fn issue(&self, name: &str, purpose: CertificatePurpose, validity: Validity) {
         let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-        let issued = self.ca.issue(name, &hosts, purpose, validity).unwrap();
+        self.issue_for(name, &hosts, purpose, validity);
+    }
+
+    /// Like [`Self::issue`], for other hosts than localhost.
+    pub(crate) fn issue_for(
+        &self,
+        name: &str,
+        hosts: &[String],
+        purpose: CertificatePurpose,
+        validity: Validity,
+    ) {
+        let issued = self.ca.issue(name, hosts, purpose, validity).unwrap();
         std::fs::write(self.file(&format!("{name}.key")), issued.key).unwrap();
         std::fs::write(self.file(&format!("{name}.pem")), issued.certificate).unwrap();
     }

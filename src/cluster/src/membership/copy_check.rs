@@ -1,0 +1,83 @@
+//! Keeps a copy of a data directory from joining the cluster of its original (`docs/design/membership.md`).
+//!
+//! A copy has the ids and the peer addresses of its original, so it looks like a node that has moved. A node
+//! that starts at another address than its recorded one therefore first searches for a running process with
+//! its id. If one responds, the data directory is marked as a copy until an operator removes the mark.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context as _;
+use quorate_base::NodeId;
+use quorate_common::config::Config;
+use quorate_net::transport::{Duplicate, Transport};
+use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
+
+use crate::limits::COPY_CHECK_TIMEOUT;
+
+/// The reason why a copy does not start.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this data directory is a copy of node {node}: the original was found running {original}. A copy would \
+     join the original's cluster and corrupt its data. To clone a cluster, run `quorate backup create` on it, and \
+     `quorate backup restore` on a new cluster with empty data directories. This directory stays stopped. \
+     Only if it must take the original's place, stop the original permanently and run `quorate repair \
+     --data-dir {data_dir} --replace-original`"
+)]
+struct CopyRefused {
+    node: NodeId,
+    original: String,
+    data_dir: String,
+}
+
+/// Fails if the data directory is marked as a copy.
+pub(crate) fn refuse_known_copy(config: &Config, identity: &NodeIdentity) -> anyhow::Result<()> {
+    let Some(original) = identity.original.clone() else { return Ok(()) };
+    Err(CopyRefused { node: identity.node, original, data_dir: config.data_dir.display().to_string() }.into())
+}
+
+/// Lets the copies of this node find it. Call this before the stores load, which can take minutes.
+pub(crate) fn respond_to_copies(identity: &NodeIdentity, transport: &Transport) -> anyhow::Result<()> {
+    if let Some(cluster) = &identity.cluster {
+        transport.set_cluster(cluster.numeric_id()?);
+    }
+    transport.accept();
+    Ok(())
+}
+
+/// Checks that a node which advertises `address` is not a copy of a running node.
+///
+/// No replica may be open yet, because it would send Raft messages. The data directory must be locked, or a
+/// second process on the original's own directory would mark that as a copy.
+pub(crate) async fn check(
+    config: &Config,
+    file: &mut IdentityFile,
+    transport: &Transport,
+    address: &str,
+) -> anyhow::Result<()> {
+    let OwnAddress { recorded, pending } = file.identity.address.clone();
+    if !config.accepts_peers || recorded.as_deref() == Some(address) {
+        return Ok(());
+    }
+    let Some(cluster) = &file.identity.cluster else {
+        // The write that binds the directory to a cluster stores the address too, which saves a sync.
+        file.identity.address = OwnAddress::recorded(address);
+        return Ok(());
+    };
+    tracing::info!(recorded, address, "this node's address has changed; checking that it is not a copy");
+    let own = recorded.iter().chain(&pending);
+    let addrs: BTreeSet<String> = own.chain(cluster.peers.values()).chain(&config.seeds).cloned().collect();
+    let original = match transport.find_duplicate(&addrs, COPY_CHECK_TIMEOUT).await {
+        None => {
+            // A full disk must not keep a node from moving.
+            if let Err(error) = file.set_address(OwnAddress { recorded, pending: Some(address.to_owned()) }) {
+                tracing::warn!("failed to save this node's address: {error:#}");
+            }
+            return Ok(());
+        }
+        Some(Duplicate { addr, relay: None }) => format!("at {addr}"),
+        Some(Duplicate { addr, relay: Some(relay) }) => format!("as a peer of node {relay} at {addr}"),
+    };
+    file.set_original(Some(original.clone()))
+        .with_context(|| format!("marking this data directory as a copy of the node that runs {original}"))?;
+    refuse_known_copy(config, &file.identity)
+}
