@@ -209,6 +209,12 @@ fn group_bootstraps_after_its_first_candidate_is_lost() {
     assert_valid(Profile::LostCandidate, 0..short_or_full(1, 3));
 }
 
+/// Regression test: a voter whose disk was stuck counted for the majority that remains after a removal.
+#[test]
+fn removal_beside_a_stuck_voter_does_not_stop_writes() {
+    assert_valid(Profile::StuckVoter, 0..short_or_full(1, 12));
+}
+
 /// Regression test: 17 kB of access frequencies a second blocked the requests on a link of 5 kB/s to a
 /// leader.
 #[test]

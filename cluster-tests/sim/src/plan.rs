@@ -151,6 +151,8 @@ pub enum Script {
     /// A group's first candidate gets the votes of the others, and loses its disk before it has sent them an
     /// entry.
     LostCandidate,
+    /// The disk of one voter is stuck when an operator removes another voter.
+    StuckVoter,
 }
 
 /// A measurement of the coordinator of cross-group writes.

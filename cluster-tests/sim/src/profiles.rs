@@ -82,6 +82,8 @@ pub enum Profile {
     FailedLeader,
     /// Scripted: a group's first candidate loses its disk after it has requested votes.
     LostCandidate,
+    /// Scripted: the disk of one voter is stuck when an operator removes another voter.
+    StuckVoter,
     /// Scenario: cross-group writes to a thousand keys, compared with a million.
     PopularKeys,
     /// Scenario: other requests need the keys that consecutive rounds lock.
@@ -143,6 +145,7 @@ impl Profile {
             Self::Redis => "redis",
             Self::FailedLeader => "failed-leader",
             Self::LostCandidate => "lost-candidate",
+            Self::StuckVoter => "stuck-voter",
             Self::PopularKeys => "popular-keys",
             Self::FairRounds => "fair-rounds",
             Self::ManyClients => "many-clients",
@@ -162,7 +165,7 @@ impl Profile {
     pub(crate) fn seconds(self) -> Option<u64> {
         match self {
             Self::Redis => Some(2),
-            Self::FailedLeader | Self::LostCandidate => Some(0),
+            Self::FailedLeader | Self::LostCandidate | Self::StuckVoter => Some(0),
             _ => None,
         }
     }
@@ -219,6 +222,7 @@ impl Plan {
             Profile::Redis => calm.for_redis(seed),
             Profile::FailedLeader => Self { script: Some(Script::FailedLeader), ..scripted },
             Profile::LostCandidate => Self { script: Some(Script::LostCandidate), ..scripted },
+            Profile::StuckVoter => Self { script: Some(Script::StuckVoter), ..scripted },
             Profile::PopularKeys => measured(Scenario::PopularKeys),
             Profile::FairRounds => measured(Scenario::FairRounds),
             Profile::ManyClients => measured(Scenario::ManyClients),

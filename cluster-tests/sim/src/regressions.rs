@@ -6,8 +6,11 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use quorate_checker::history::{Consistency, Input};
+use quorate_checker::history::{Consistency, Input, Outcome};
+use quorate_cluster::GroupChange;
 use quorate_wal::testing::Fault as DiskFault;
+use rand::Rng;
+use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use crate::clock::SECOND;
@@ -24,12 +27,15 @@ const WITHIN_NS: u64 = 10 * SECOND;
 /// The number of reads, and of writes, that arrive while the leader fails.
 const REQUESTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a disk stays stuck, in ns. That outlasts a write, a removal and another write.
+const STUCK_NS: u64 = 3 * WITHIN_NS;
 
 /// Runs the plan's script, if it has one, on machines that have just been started.
 pub(crate) fn inject(run: &mut Run) -> Result<(), Violation> {
     match run.cluster.plan.script {
         Some(Script::FailedLeader) => fail_leader(run),
         Some(Script::LostCandidate) => lose_candidate(run),
+        Some(Script::StuckVoter) => remove_beside_stuck_voter(run),
         None => Ok(()),
     }
 }
@@ -66,6 +72,53 @@ fn fail_leader(run: &mut Run) -> Result<(), Violation> {
             .spawn(|node| async move { drop(node.snapshot(GROUP, Instant::now() + REQUEST_TIMEOUT).await) });
     }
     run.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
+}
+
+/// Requires that the group still commits after the request. The seed decides which of the voters leads,
+/// whether the stuck one has already missed a write, and whether a voter or its whole node is to be removed.
+fn remove_beside_stuck_voter(run: &mut Run) -> Result<(), Violation> {
+    run.until("the cluster serves", WITHIN_NS, |cluster| {
+        liveness::has_leaders(cluster) && cluster.all_ready() && cluster.converged()
+    })?;
+    let mut random = run.cluster.seed.stream("stuck voter");
+    let mut voters = [1, 2, 3];
+    voters.shuffle(&mut random);
+    let [stuck, removed, staying] = voters;
+    let set_sync_ns = |run: &mut Run, sync_ns| {
+        run.cluster.machines.get_mut(&stuck).expect("the profile has three nodes").sync_ns = sync_ns;
+    };
+    let write = |run: &mut Run, value: &str| {
+        let input = Input::Set { value: value.to_owned(), ttl_ms: None };
+        liveness::execute_at(run, &[staying], &["stuck".to_owned()], &input)
+    };
+
+    set_sync_ns(run, (STUCK_NS, STUCK_NS));
+    if random.random_bool(0.5) {
+        write(run, "before")?;
+        run.pass(random.random_range(0..WITHIN_NS / 2))?;
+    }
+    let removes_node = random.random_bool(0.5);
+    run.cluster.machines[&staying].spawn(move |node| async move {
+        // The effect on the group is checked, whatever the response is.
+        let _ = if removes_node {
+            node.membership().remove_node(removed).await
+        } else {
+            node.membership().change_group(GROUP, GroupChange::RemoveVoter(removed)).await
+        };
+    });
+    // A leader whose own disk is stuck steps down within this time.
+    run.pass(WITHIN_NS)?;
+    if write(run, "after")?.iter().any(|(_, result)| result.outcome != Outcome::Ok) {
+        let detail = format!(
+            "writes have stopped after a request to remove node {removed} while the disk of node {stuck} is \
+             stuck; {}",
+            run.cluster.describe()
+        );
+        return Err(Violation::new("removal-stops-writes", detail));
+    }
+    let usual_ns = run.cluster.plan.sync_ns;
+    set_sync_ns(run, usual_ns);
+    run.until("the stuck voter catches up", STUCK_NS, Cluster::converged)
 }
 
 fn lose_candidate(run: &mut Run) -> Result<(), Violation> {

@@ -107,13 +107,18 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         digest: bool,
     },
-    /// Returns an index, and how many followers have its entry in a group that the node leads. Without an
-    /// `index`, it is one that covers all acknowledged writes. The response waits a while for the number to
-    /// be `at_least`.
+    /// Returns a `FollowerReport` about the entry at `index` in a group that the node leads. Without an
+    /// `index`, it is one that covers all acknowledged writes. The response waits a while for `at_least`
+    /// followers to have the entry.
     Followers {
         group: GroupId,
         index: Option<u64>,
         at_least: usize,
+    },
+    /// Fails if `node` is a voter that a group which the receiver leads cannot spare.
+    CheckRemoval {
+        group: GroupId,
+        node: NodeId,
     },
     /// Starts a membership change of a group that the node leads, and returns the `Operation`.
     Change {
@@ -187,6 +192,8 @@ pub(crate) struct LedGroup {
     /// The size of the group's map in bytes.
     pub(crate) bytes: u64,
     pub(crate) voters: BTreeSet<NodeId>,
+    /// The nodes whose replicas lack entries and are not caught up.
+    pub(crate) lagging: BTreeSet<NodeId>,
     /// Whether the leader has lost contact with a majority, and therefore cannot commit.
     pub(crate) lacks_quorum: bool,
     pub(crate) failure_tolerance: FailureTolerance,

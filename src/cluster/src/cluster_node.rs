@@ -55,7 +55,7 @@ impl Deref for ClusterNode {
 
 impl ClusterNode {
     /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a
-    /// leader does not respond promptly, the count is that of a majority, which has every acknowledged write.
+    /// leader does not respond promptly, the count is 0.
     pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
         FollowerCount::begin(self, &self.control.admin, is_included).await
     }

@@ -89,11 +89,17 @@ impl ControlPlane {
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
             let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
-            let migration =
-                Arc::new(Migration::new(&node, admin.clone(), operations.clone(), membership.clone()));
+            let availability = Arc::new(Availability::new(&node, admin.clone(), loads.clone()));
+            let migration = Arc::new(Migration::new(
+                &node,
+                availability.clone(),
+                admin.clone(),
+                operations.clone(),
+                membership.clone(),
+            ));
             let rebalancer = Arc::new(Rebalancer::new(
-                storage.clone(),
-                metadata.clone(),
+                &node,
+                availability.clone(),
                 admin.clone(),
                 operations.clone(),
                 membership.clone(),
@@ -124,7 +130,6 @@ impl ControlPlane {
                 metadata: metadata.clone(),
                 admin: admin.clone(),
             });
-            let availability = Arc::new(Availability::new(&node, admin.clone(), loads.clone()));
             let status = Arc::new(Status {
                 availability: availability.clone(),
                 storage: storage.clone(),
@@ -227,6 +232,9 @@ impl ControlPlane {
             AdminRequest::Followers { group, index, at_least } => json_response(
                 &crate::followers::count_at_leader(&self.storage, group, index, at_least).await?,
             ),
+            AdminRequest::CheckRemoval { group, node } => {
+                json_response(&self.membership.check_removal_local(group, node).await?)
+            }
             AdminRequest::Change { group, change, origin } => {
                 json_response(&self.membership.change_group_local(group, change, origin).await?)
             }

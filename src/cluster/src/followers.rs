@@ -1,9 +1,10 @@
-//! Counts the followers that have a client's writes, for Redis's `WAIT`.
+//! Counts the followers that have a client's writes, for Redis's `WAIT` and `WAITAOF`.
 //!
 //! A write's reply has no log index, and writes must not pay for one. The leader of each group therefore
 //! takes a read index when the count begins, which covers every acknowledged write, and reports how many
 //! followers have matched it. A follower that has the client's writes but lacks later ones is not counted, so
-//! the count may be too low but never too high.
+//! the count may be too low but never too high. Only the leader's report counts: this node may have no
+//! replica of the group, or one that has missed the removal of voters.
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
@@ -11,6 +12,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::Storage;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
@@ -27,6 +29,18 @@ struct GroupFollowers {
     /// An index that covers the writes, once a leader has reported one.
     index: Option<u64>,
     count: usize,
+    /// See [`FollowerReport::in_majority`].
+    in_majority: usize,
+}
+
+/// A leader's response to [`AdminRequest::Followers`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FollowerReport {
+    index: u64,
+    /// The number of followers that have the entry at `index`.
+    count: usize,
+    /// The size of the group's majority, minus one.
+    in_majority: usize,
 }
 
 impl GroupFollowers {
@@ -34,10 +48,13 @@ impl GroupFollowers {
     /// responded.
     async fn update(&mut self, admin: &AdminClient, at_least: usize, deadline: Instant) -> bool {
         let request = AdminRequest::Followers { group: self.group, index: self.index, at_least };
-        let Ok((index, count)) = admin.call_leader(self.group, &request, deadline).await else {
+        let Ok(FollowerReport { index, count, in_majority }) =
+            admin.call_leader(self.group, &request, deadline).await
+        else {
             return false;
         };
         self.index = Some(index);
+        self.in_majority = in_majority;
         // A new leader has yet to learn what its followers have.
         self.count = self.count.max(count);
         true
@@ -48,6 +65,12 @@ impl FollowerCount {
     /// Returns the smallest number of followers in any of the groups.
     pub fn get(&self) -> usize {
         self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
+    }
+
+    /// Like [`Self::get`], but at most a majority minus one. One more replica has then synced each `sync`
+    /// write, even if the leader has not.
+    pub fn in_majority(&self) -> usize {
+        self.0.iter().map(|followers| followers.count.min(followers.in_majority)).min().unwrap_or(0)
     }
 
     pub(crate) async fn begin(
@@ -61,9 +84,10 @@ impl FollowerCount {
         if groups.iter().any(|group| is_included(*group)) {
             groups.retain(|group| is_included(*group));
         }
-        let count = node.storage().guaranteed_followers();
-        let mut groups: Vec<_> =
-            groups.into_iter().map(|group| GroupFollowers { group, index: None, count }).collect();
+        let mut groups: Vec<_> = groups
+            .into_iter()
+            .map(|group| GroupFollowers { group, index: None, count: 0, in_majority: 0 })
+            .collect();
         let deadline = Instant::now() + VIEW_TIMEOUT;
         join_all(groups.iter_mut().map(|followers| followers.update(admin, 0, deadline))).await;
         Self(groups)
@@ -88,7 +112,7 @@ pub(crate) async fn count_at_leader(
     group: GroupId,
     index: Option<u64>,
     at_least: usize,
-) -> Result<(u64, usize)> {
+) -> Result<FollowerReport> {
     let replica = storage.replica(group)?;
     let not_leader = || {
         let detail = format!("node {} does not lead group {group}", storage.id);
@@ -100,6 +124,8 @@ pub(crate) async fn count_at_leader(
         Some(index) => index,
         None => replica.reads().read_index(true).await.map_err(|_| not_leader())?,
     };
-    let count = replica.status().await_followers(index, at_least, FOLLOWERS_WAIT).await;
-    Ok((index, count.ok_or_else(not_leader)?))
+    // A majority has the committed entry, but openraft's metrics may not show that yet.
+    let in_majority = replica.status().voters().len() / 2;
+    let count = replica.status().await_followers(index, at_least.max(in_majority), FOLLOWERS_WAIT).await;
+    Ok(FollowerReport { index, count: count.ok_or_else(not_leader)?, in_majority })
 }

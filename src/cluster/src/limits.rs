@@ -176,6 +176,17 @@ pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 /// How long the removal of a node waits until the leader of the meta group has removed it from that group.
 pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a leader must report a lagging replica before the idle groups of its node test that node's disk.
+/// Every election causes shorter reports.
+pub const LAG_PROBED_AFTER: Duration = LEADERS_INTERVAL.saturating_mul(2);
+
+/// How long a node's replica of the meta group must be reported as lagging before placement treats the node
+/// as down. A node that has just started catches up sooner.
+pub const LAG_FAILED_AFTER: Duration = LEADERS_INTERVAL.saturating_mul(4);
+
+/// How often a learner may catch up and fall behind again before its promotion fails.
+pub const PROMOTION_ATTEMPTS_MAX: usize = 5;
+
 /// Replaces [`LEADERS_INTERVAL`] while a group is unavailable.
 pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

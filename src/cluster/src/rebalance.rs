@@ -13,6 +13,7 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, Result};
+use quorate_node::Node;
 use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, leader_of};
+use crate::health::availability::Availability;
 use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::load_stats::GroupLoads;
 use crate::membership::{Membership, is_transient, unknown_node};
@@ -73,26 +75,37 @@ impl Balanced {
 pub struct Rebalancer {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
+    availability: Arc<Availability>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
     membership: Arc<Membership>,
     migration: Arc<Migration>,
     loads: Arc<GroupLoads>,
-    /// Since when each node has been up or down, while this node leads the meta group.
+    /// Since when each node has been working or not, while this node leads the meta group.
     uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
 }
 
 impl Rebalancer {
     pub(crate) fn new(
-        storage: Arc<Storage>,
-        metadata: Arc<MetadataStore>,
+        node: &Node,
+        availability: Arc<Availability>,
         admin: Arc<AdminClient>,
         operations: Arc<Operations>,
         membership: Arc<Membership>,
         migration: Arc<Migration>,
         loads: Arc<GroupLoads>,
     ) -> Self {
-        Self { storage, metadata, admin, operations, membership, migration, loads, uptimes: Mutex::default() }
+        Self {
+            storage: node.storage().clone(),
+            metadata: node.metadata_store().clone(),
+            availability,
+            admin,
+            operations,
+            membership,
+            migration,
+            loads,
+            uptimes: Mutex::default(),
+        }
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
@@ -126,7 +139,7 @@ impl Rebalancer {
         let now_ms = boot_ms();
         uptimes.retain(|node, _| metadata.nodes.contains_key(node));
         for &node in metadata.nodes.keys() {
-            let is_up = self.storage.is_alive(node);
+            let is_up = self.availability.is_working(node);
             uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).record(is_up, now_ms);
         }
     }
@@ -426,7 +439,7 @@ impl Rebalancer {
             manual_voters: metadata.manual_voters.get(&META_GROUP).copied(),
             leader: self.storage.id,
             voters: summary.voters.into_iter().collect(),
-            caught_up: summary.learners.into_iter().filter(|&id| self.storage.is_alive(id)).collect(),
+            caught_up: summary.learners.into_iter().filter(|&id| self.availability.is_working(id)).collect(),
         })
     }
 

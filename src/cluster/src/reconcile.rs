@@ -8,7 +8,6 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_base::NodeId;
 use quorate_common::error::Result;
-use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{Batch, Group};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::meta_group::store::MetadataStore;
@@ -153,7 +152,7 @@ impl Reconciler {
             return;
         }
         let mut replicas = meta.status().view(false).replicas;
-        replicas.retain(|replica| replica.matched.is_some() && replica.lag <= CAUGHT_UP_LAG);
+        replicas.retain(|replica| replica.caught_up);
         let caught_up = &learners & &replicas.iter().map(|replica| replica.node).collect();
         let nodes = self.rebalancer.placed_nodes(metadata, |_| true);
         self.change_meta_voters(

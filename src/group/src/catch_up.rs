@@ -46,6 +46,11 @@ impl CatchUps {
         applied_then + u64::from(applied_now == applied_then && last_then > applied_then)
     }
 
+    /// Returns whether the log, which ends at `last`, has not grown in the last few intervals.
+    pub(crate) fn is_idle(&self, last: u64) -> bool {
+        self.applied.lock().front().is_some_and(|&(_, last_then)| last_then == last)
+    }
+
     pub(crate) fn transfer_to(&self, node: NodeId) -> Option<Transfer> {
         let replicas = self.replicas.lock();
         let catch_up = replicas.get(&node)?;

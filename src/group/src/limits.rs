@@ -153,6 +153,9 @@ pub const SNAPSHOT_MESSAGES_QUEUED_MAX: usize = 2 * SNAPSHOT_CHUNKS_IN_FLIGHT_MA
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
 /// A voter counts as healthy if it acknowledged a heartbeat within this time, plus two round trips.
 pub const VOTER_ACKED_WITHIN: Duration = Duration::from_millis(500);
+/// How long the voters may take to store the entry that precedes a membership change, plus two round trips. A
+/// slower voter would not count as caught up either.
+pub const STORED_WITHIN: Duration = PACE_INTERVAL.saturating_mul(CAUGHT_UP_INTERVALS as u32);
 /// How often a leader checks whether a leadership transfer has completed.
 pub const TRANSFER_POLL: Duration = Duration::from_millis(5);
 /// How often a snapshot is requested again while a caller waits for it.

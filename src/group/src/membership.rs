@@ -2,6 +2,9 @@
 //!
 //! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is
 //! a single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
+//!
+//! That entry takes effect as soon as it is appended, and only the new voters can commit it or a later change.
+//! A majority of them must therefore show first that it stores entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,14 +13,15 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftState};
-use quorate_base::{GroupId, NodeId, mutant};
+use quorate_base::{GroupId, NodeId, mutant, task};
+use quorate_common::health::named;
 use raft_store::types::TypeConfig;
 use tokio::time::Instant;
 
 use crate::election::Election;
 use crate::leadership::Leadership;
 use crate::limits::{
-    HEALTHY_WITHIN, LEARNER_POLL, LEARNER_SILENT_MAX, LEARNER_STALLED_MAX, TRANSFER_POLL,
+    HEALTHY_WITHIN, LEARNER_POLL, LEARNER_SILENT_MAX, LEARNER_STALLED_MAX, STORED_WITHIN, TRANSFER_POLL,
     TRANSFER_ROUND_TRIPS, VOTER_ACKED_WITHIN,
 };
 use crate::propose::Batcher;
@@ -31,7 +35,7 @@ pub enum ChangeError {
     /// This node does not lead the group; nothing was proposed.
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
-    /// Too few healthy voters would be left; nothing was proposed.
+    /// Too few caught-up voters would be left; the change was not proposed.
     #[error("{0}")]
     WouldLoseQuorum(String),
     /// Another membership change is in progress; nothing was proposed.
@@ -40,7 +44,7 @@ pub enum ChangeError {
     /// The new member or the transferee does not respond. The change has left no effect.
     #[error("{0}")]
     Unresponsive(String),
-    /// The transferee has not caught up. The leader has not changed.
+    /// The transferee or the learner has not caught up. The leader and the voters have not changed.
     #[error("{0}")]
     Lagging(String),
     /// The node is not the kind of member that the change needs. Nothing was proposed.
@@ -119,10 +123,11 @@ impl Members {
             self.ensure_leader()?;
             let metrics = self.status.metrics();
             let now = Instant::now();
-            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?).map(|id| id.index);
+            let matched = self.status.stored_index(&metrics, node);
             if self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN) {
                 responded_at = now;
-                if matched >= round_end && now - round_began < HEALTHY_WITHIN {
+                let is_short = now - round_began < HEALTHY_WITHIN;
+                if matched >= round_end && is_short && self.status.is_caught_up(&metrics, node) {
                     return Ok(());
                 } else if matched >= round_end {
                     round_began = now;
@@ -157,32 +162,51 @@ impl Members {
     ///
     /// - [`ChangeError::NotLeader`] if this node does not lead the group.
     /// - [`ChangeError::NotAMember`] if `node` is not a member.
-    /// - [`ChangeError::WouldLoseQuorum`] unless a majority of the voters, including the new one, is healthy.
+    /// - [`ChangeError::Lagging`] unless `node` is caught up and stores a new entry.
+    /// - [`ChangeError::WouldLoseQuorum`] unless a majority of the voters, including the new one, does so.
     /// - [`ChangeError::InProgress`] if another membership change is in progress.
     /// - [`ChangeError::Unknown`] if the change may have been applied. A retry completes it.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.await_quorum(|| self.has_a_quorum_with(node)).await?;
+        self.confirm_quorum(|working| self.has_a_quorum_with(node, working)).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), false).await
     }
 
-    fn has_a_quorum_with(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.ensure_leader()?;
+    fn has_a_quorum_with(&self, node: NodeId, working: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let metrics = self.status.metrics();
         if !metrics.membership_config.nodes().any(|(&known, _)| known == node) {
             return Err(self.not_a_member(node, "learner"));
         }
-        let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().chain([node]).collect();
-        let promoted = usize::from(self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN));
-        let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len() + promoted;
-        if healthy < majority(&voters) {
-            return Err(ChangeError::WouldLoseQuorum(format!(
-                "with node {node}, group {} would have {} voters, {healthy} of them healthy, and needs {} for a quorum",
-                self.id,
-                voters.len(),
-                majority(&voters),
+        if !working.contains(&node) {
+            return Err(ChangeError::Lagging(format!(
+                "node {node} does not keep up with group {}, so it cannot become a voter; check its disk and \
+                 its links",
+                self.id
             )));
         }
-        Ok(())
+        let voters = metrics.membership_config.voter_ids().chain([node]).collect();
+        self.ensure_majority(&format!("with node {node}"), &voters, working)
+    }
+
+    /// Fails unless a majority of `voters` is `working`. The error begins with `change`.
+    fn ensure_majority(
+        &self,
+        change: &str,
+        voters: &BTreeSet<NodeId>,
+        working: &BTreeSet<NodeId>,
+    ) -> Result<(), ChangeError> {
+        let failed: Vec<NodeId> = voters.difference(working).copied().collect();
+        let count = voters.len() - failed.len();
+        if count >= majority(voters) {
+            return Ok(());
+        }
+        Err(ChangeError::WouldLoseQuorum(format!(
+            "{change}, group {} would have {} voters, {count} of them caught up, and needs {} for a quorum \
+             (down or not storing entries: {})",
+            self.id,
+            voters.len(),
+            majority(voters),
+            named("node", &failed),
+        )))
     }
 
     /// Removes a voter from the group, and with it its replica.
@@ -260,8 +284,9 @@ impl Members {
         Err(self.not_a_member(node, "learner"))
     }
 
-    /// Checks whether a voter can be removed. Both the current and the remaining voters need a healthy
-    /// majority, or the group could stop during the change or after it.
+    /// Checks whether a voter can be removed. A majority of the remaining voters must be caught up and store a
+    /// new entry. A majority of the current ones need only respond, which keeps this leader in office. A group
+    /// that a stuck disk has stopped can therefore still remove that voter.
     ///
     /// # Errors
     ///
@@ -269,16 +294,43 @@ impl Members {
     /// - [`ChangeError::NotAMember`] if `node` is not a voter.
     /// - [`ChangeError::WouldLoseQuorum`] if either majority is missing, or `node` is the last voter.
     pub async fn may_remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.await_quorum(|| self.leaves_a_quorum_without(node)).await
+        if mutant!(RemoveByHeartbeats) {
+            let responding = self.status.healthy_voters(&self.status.metrics(), VOTER_ACKED_WITHIN);
+            return self.leaves_a_quorum_without(node, &responding);
+        }
+        self.confirm_quorum(|working| self.leaves_a_quorum_without(node, working)).await
     }
 
-    /// Repeats a check for a while, because a new or busy leader may lack recent responses from healthy
-    /// voters.
-    async fn await_quorum(&self, check: impl Fn() -> Result<(), ChangeError>) -> Result<(), ChangeError> {
-        let until = Instant::now() + VOTER_ACKED_WITHIN;
+    /// Applies `check` to the replicas that are caught up, and then to those that also store a new entry. A
+    /// replica whose disk has stopped since the last write lacks nothing, so only a new entry exposes it.
+    async fn confirm_quorum(
+        &self,
+        check: impl Fn(&BTreeSet<NodeId>) -> Result<(), ChangeError>,
+    ) -> Result<(), ChangeError> {
+        // A new or busy leader may lack recent responses from working voters.
+        self.await_quorum(&check, 0, Instant::now() + VOTER_ACKED_WITHIN).await?;
+        let until = Instant::now() + STORED_WITHIN + 2 * self.leadership.transport.longest_round_trip();
+        let index = self.append_blank().await?;
+        self.await_quorum(&check, index, until).await
+    }
+
+    /// Repeats `check` with the caught-up replicas that have stored the entry at `index`, until it passes.
+    async fn await_quorum(
+        &self,
+        check: impl Fn(&BTreeSet<NodeId>) -> Result<(), ChangeError>,
+        index: u64,
+        until: Instant,
+    ) -> Result<(), ChangeError> {
         loop {
-            match check() {
-                Err(ChangeError::WouldLoseQuorum(_)) if Instant::now() < until => {
+            self.ensure_leader()?;
+            let metrics = self.status.metrics();
+            let works = |&node: &NodeId| {
+                self.status.is_caught_up(&metrics, node)
+                    && self.status.stored_index(&metrics, node) >= Some(index)
+            };
+            let working = metrics.membership_config.nodes().map(|(&node, _)| node).filter(works).collect();
+            match check(&working) {
+                Err(ChangeError::WouldLoseQuorum(_) | ChangeError::Lagging(_)) if Instant::now() < until => {
                     tokio::time::sleep(TRANSFER_POLL).await;
                 }
                 result => return result,
@@ -286,8 +338,37 @@ impl Members {
         }
     }
 
-    fn leaves_a_quorum_without(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.ensure_leader()?;
+    /// Appends a blank entry, and returns its index or a later one. Replicas sync such an entry in every
+    /// replication mode, and it does not wait in the proposal queue.
+    async fn append_blank(&self) -> Result<u64, ChangeError> {
+        let last_index = || self.status.metrics().last_log_index.unwrap_or(0);
+        self.leadership.await_lease().await;
+        let before = last_index();
+        match tokio::time::timeout(STORED_WITHIN / 2, self.leadership.raft.write_blank()).await {
+            Ok(Ok(applied)) => Ok(applied.log_id.index),
+            Ok(Err(_)) => Err(ChangeError::NotLeader(None)),
+            // The new voters may have a working majority although the current ones cannot commit.
+            Err(_) => Ok(last_index().max(before + 1)),
+        }
+    }
+
+    /// Appends a blank entry if this node leads the group, the group is idle, and a replica on one of the
+    /// `suspects` has the whole log. If that replica's disk is stuck, it soon stops counting as caught up.
+    pub fn probe_if_idle(&self, suspects: &BTreeSet<NodeId>) {
+        if suspects.is_empty() || !self.leadership.leads() {
+            return;
+        }
+        let metrics = self.status.metrics();
+        let Some(last) = metrics.last_log_index else { return };
+        let has_whole_log = |&node: &NodeId| self.status.stored_index(&metrics, node) >= Some(last);
+        if self.status.catch_ups.is_idle(last) && suspects.iter().any(has_whole_log) {
+            let raft = self.leadership.raft.clone();
+            // The result shows in the progress of the replicas.
+            task::spawn(async move { drop(tokio::time::timeout(STORED_WITHIN, raft.write_blank()).await) });
+        }
+    }
+
+    fn leaves_a_quorum_without(&self, node: NodeId, working: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let metrics = self.status.metrics();
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
         if !voters.contains(&node) {
@@ -295,10 +376,9 @@ impl Members {
         }
         let healthy = self.status.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let remaining: BTreeSet<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
-        let healthy_remaining = healthy.intersection(&remaining).count();
         if healthy.len() < majority(&voters) {
             return Err(ChangeError::WouldLoseQuorum(format!(
-                "group {} has {} voters, {} of them healthy, but a membership change needs {}",
+                "group {} has {} voters, {} of them responding, but a membership change needs {}",
                 self.id,
                 voters.len(),
                 healthy.len(),
@@ -309,15 +389,7 @@ impl Members {
             let detail = format!("node {node} is the last voter of group {}", self.id);
             return Err(ChangeError::WouldLoseQuorum(detail));
         }
-        if healthy_remaining < majority(&remaining) {
-            return Err(ChangeError::WouldLoseQuorum(format!(
-                "without node {node}, group {} would have {} voters, {healthy_remaining} of them healthy, and needs {} for a quorum",
-                self.id,
-                remaining.len(),
-                majority(&remaining),
-            )));
-        }
-        Ok(())
+        self.ensure_majority(&format!("without node {node}"), &remaining, working)
     }
 
     /// Transfers the leadership to a voter. Waits until this replica has applied the new leader's first
@@ -405,7 +477,8 @@ impl Members {
     }
 
     /// Returns the other healthy voter among `nodes` that has the most of this leader's log, and if possible
-    /// one whose links are not impaired. Returns `None` if there is none or this node does not lead.
+    /// one that is caught up and whose links are not impaired. Returns `None` if there is none or this node
+    /// does not lead.
     pub fn best_transferee(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.ensure_leader().ok()?;
         let metrics = self.status.metrics();
@@ -414,7 +487,13 @@ impl Members {
         let connectivity = self.leadership.transport.connectivity();
         let voters = self.status.voters();
         let candidates = healthy.into_iter().filter(|node| *node != self.node && nodes.contains(node));
-        candidates.max_by_key(|node| (!connectivity.is_impaired(*node, &voters), matched(node)))
+        candidates.max_by_key(|node| {
+            (
+                self.status.is_caught_up(&metrics, *node),
+                !connectivity.is_impaired(*node, &voters),
+                matched(node),
+            )
+        })
     }
 
     /// Transfers the leadership to the most up-to-date healthy voter, from `preferred` if possible. Does

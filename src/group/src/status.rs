@@ -98,13 +98,14 @@ impl ReplicaStatus {
     }
 
     /// Returns how many followers have the entry at `index`, as soon as that is `at_least` or `timeout` has
-    /// passed. Returns `None` if this replica does not lead.
+    /// passed. Learners do not count, because they cannot be elected. Returns `None` if this replica does not
+    /// lead.
     pub async fn await_followers(&self, index: u64, at_least: usize, timeout: Duration) -> Option<usize> {
         let count = |metrics: &GroupMetrics| {
             let replication =
                 metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
-            let followers = replication.iter().filter(|(node, _)| **node != self.node);
-            Some(followers.filter(|(_, matched)| matched.is_some_and(|id| id.index >= index)).count())
+            let followers = metrics.membership_config.voter_ids().filter(|&node| node != self.node);
+            Some(followers.filter_map(|node| *replication.get(&node)?).filter(|id| id.index >= index).count())
         };
         let is_settled = |metrics: &GroupMetrics| count(metrics).is_none_or(|count| count >= at_least);
         // Whatever ends the wait, the latest count is the result.
@@ -290,17 +291,36 @@ impl ReplicaStatus {
         else {
             return Vec::new();
         };
-        let view = |(&node, matched): (&NodeId, &Option<raft_store::types::LogId>)| {
-            let matched = matched.map(|id| id.index);
+        let view = |&node: &NodeId| {
+            let matched = self.stored_index(metrics, node);
             let healthy = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
             let acked_ms_ago = self.acked_ago(metrics, node).map(|ago| ago.as_millis() as u64);
-            let caught_up =
-                node == self.node || healthy && matched >= Some(self.catch_ups.caught_up_index(last));
+            let caught_up = self.is_caught_up(metrics, node);
             let lag = last - matched.unwrap_or(0).min(last);
             let transfer = self.catch_ups.transfer_to(node);
             ReplicaView { node, matched, lag, healthy, acked_ms_ago, caught_up, transfer }
         };
-        replication.iter().map(view).collect()
+        replication.keys().map(view).collect()
+    }
+
+    /// Returns whether a replica of the group that this node leads works: it responds, and has stored every
+    /// entry that was applied two seconds ago. Health, membership changes and replacement all use this
+    /// definition. Heartbeats alone prove little, because they continue while a disk is stuck.
+    pub(crate) fn is_caught_up(&self, metrics: &GroupMetrics, node: NodeId) -> bool {
+        let responds = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
+        let required = self.catch_ups.caught_up_index(metrics.last_log_index.unwrap_or(0));
+        responds && self.stored_index(metrics, node) >= Some(required)
+    }
+
+    /// Returns the index up to which a replica is known to have stored this leader's log.
+    pub(crate) fn stored_index(&self, metrics: &GroupMetrics, node: NodeId) -> Option<u64> {
+        let mut stored = metrics.replication.as_ref().and_then(|all| *all.get(&node)?);
+        if node == self.node {
+            // openraft updates the leader's own replication progress only when a write completes.
+            let written = self.leadership.raft.watch_log_progress().get();
+            stored = stored.max(written.and_then(|point| point.last_log_id));
+        }
+        stored.map(|id| id.index)
     }
 
     /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding

@@ -108,10 +108,11 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ValidateScriptOnce, 100, Profile::Redis),
     case(Mutant::ForwardTwice, 12, Profile::CoordinatorCrash),
     case(Mutant::AcceptOldNamespace, 40, Profile::Namespaces),
+    case(Mutant::RemoveByHeartbeats, 10, Profile::StuckVoter),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 24] = [
+pub(super) const PROFILES: [Profile; 26] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -136,6 +137,7 @@ pub(super) const PROFILES: [Profile; 24] = [
     Profile::Outages,
     Profile::Redis,
     Profile::CoordinatorCrash,
+    Profile::StuckVoter,
 ];
 
 #[cfg(test)]

@@ -195,6 +195,8 @@ catalogue! {
         "a recovered cluster accepts the connections of a node that was declared lost",
     80 AcceptOldNamespace "accept-old-namespace"
         "a group serves a request that was resolved with an older identity of its namespace",
+    81 RemoveByHeartbeats "remove-by-heartbeats"
+        "a voter is removed if a majority of the others responds to heartbeats, even with a stuck disk",
 }
 
 impl Mutant {

@@ -1,7 +1,8 @@
 //! Polls all nodes for the groups that they lead (`docs/design/recovery.md`).
 //!
 //! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this
-//! node can serve anything, and whether another node would do better.
+//! node can serve anything, and whether another node would do better. Placement learns which nodes respond but
+//! store no entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{LedGroup, leader_of};
-use crate::limits::{AVAILABILITY_CHECK_INTERVAL, AVAILABILITY_CHECK_INTERVAL_MIN, LEADERS_INTERVAL};
+use crate::limits::{
+    AVAILABILITY_CHECK_INTERVAL, AVAILABILITY_CHECK_INTERVAL_MIN, LAG_FAILED_AFTER, LAG_PROBED_AFTER,
+    LEADERS_INTERVAL,
+};
 use crate::load_stats::GroupLoads;
 
 pub(crate) struct Availability {
@@ -38,6 +42,8 @@ struct Survey {
     outages: BTreeMap<GroupId, Outage>,
     /// The groups with a working leader that the local replica does not follow.
     missed: BTreeSet<GroupId>,
+    /// For how long each replica on a responding node has been reported as lagging.
+    lagging: BTreeMap<(GroupId, NodeId), Duration>,
     /// Whether a data group without a local replica has a working leader.
     serves_remote_group: bool,
     /// For how long this node has been able to serve no data group.
@@ -92,6 +98,13 @@ impl Availability {
         self.latest.lock().has_peer_with_space
     }
 
+    /// Returns whether a node responds and stores entries. Its replica of the meta group decides: every node
+    /// has one, in the same log as its other replicas, which may lag for hours only because they are large.
+    pub(crate) fn is_working(&self, node: NodeId) -> bool {
+        let lagging_for = self.latest.lock().lagging.get(&(META_GROUP, node)).copied();
+        self.storage.is_alive(node) && lagging_for < Some(LAG_FAILED_AFTER)
+    }
+
     pub(crate) fn failure_tolerance(&self) -> FailureTolerance {
         self.latest.lock().failure_tolerance
     }
@@ -103,13 +116,16 @@ impl Availability {
         for replica in self.storage.replicas.all().into_iter().filter(|replica| replica.leads()) {
             let status = replica.status();
             let Some((term, _)) = status.leadership_seen() else { continue };
-            let health = metadata.as_ref().map(|metadata| metadata.health_of(&status.view(false)));
+            let view = status.view(false);
+            let health = metadata.as_ref().map(|metadata| metadata.health_of(&view));
+            let lagging = view.replicas.iter().filter(|replica| !replica.caught_up && replica.lag > 0);
             led.push(LedGroup {
                 group: replica.id(),
                 term,
                 operations: self.loads.in_last_period(replica.id()),
                 bytes: replica.quotas().memory_bytes(),
                 voters: status.voters(),
+                lagging: lagging.map(|replica| replica.node).collect(),
                 lacks_quorum: !status.is_available(),
                 failure_tolerance: health.unwrap_or_default().failure_tolerance,
             });
@@ -131,6 +147,7 @@ impl Availability {
                 None => Survey { unavailable_for: Some(Duration::ZERO), ..Survey::default() },
             };
             survey.continue_from(&self.latest.lock(), elapsed);
+            self.probe_lagging_nodes(&survey);
             self.router.set_outages(
                 survey.outages.iter().map(|(&group, outage)| (group, outage.duration)).collect(),
             );
@@ -146,6 +163,16 @@ impl Availability {
         }
     }
 
+    /// Makes the idle groups that this node leads test the nodes that lag in any group. Without a new entry, a
+    /// replica on a stuck disk would stay caught up.
+    fn probe_lagging_nodes(&self, survey: &Survey) {
+        let lasting = survey.lagging.iter().filter(|(_, duration)| **duration >= LAG_PROBED_AFTER);
+        let suspects = lasting.map(|(&(_, node), _)| node).collect();
+        for replica in self.storage.replicas.all() {
+            replica.members().probe_if_idle(&suspects);
+        }
+    }
+
     async fn poll(&self, metadata: &ClusterMetadata) -> Survey {
         let has_peer_with_space =
             self.storage.is_disk_full() && !self.admin.nodes_with_free_space().await.is_empty();
@@ -155,7 +182,13 @@ impl Availability {
             Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
         let mut tolerances = Vec::new();
         for group in [META_GROUP].into_iter().chain(metadata.groups.keys().copied()) {
-            let led = leader_of(group, &responses).map(|(_, led)| led).filter(|led| !led.lacks_quorum);
+            let reported = leader_of(group, &responses).map(|(_, led)| led);
+            for &node in reported.iter().flat_map(|led| &led.lagging) {
+                if self.storage.is_alive(node) {
+                    survey.lagging.insert((group, node), Duration::ZERO);
+                }
+            }
+            let led = reported.filter(|led| !led.lacks_quorum);
             if group == META_GROUP || metadata.has_slots(group) {
                 tolerances.push(led.map(|led| led.failure_tolerance).unwrap_or_default());
             }
@@ -197,10 +230,15 @@ impl Availability {
 }
 
 impl Survey {
-    /// Adds the time for which the outages had lasted before this poll.
+    /// Adds the time for which the outages and the lags had lasted before this poll.
     fn continue_from(&mut self, before: &Self, elapsed: Duration) {
         if let (Some(now), Some(before)) = (&mut self.unavailable_for, before.unavailable_for) {
             *now = before + elapsed;
+        }
+        for (replica, duration) in &mut self.lagging {
+            if let Some(&before) = before.lagging.get(replica) {
+                *duration = before + elapsed;
+            }
         }
         for (group, outage) in &mut self.outages {
             let Some(before) = before.outages.get(group) else { continue };

@@ -15,17 +15,16 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, OperationState};
+use quorate_common::api_types::{NodeSpec, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
-use quorate_node::errors::{conflict, invalid_value, partly_applied};
+use quorate_node::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::meta_group::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
@@ -39,7 +38,7 @@ use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange};
 use crate::limits::{
     CHANGE_LEADER_WAIT, CHANGE_LOCK_WAIT, CHANGE_RETRY_MAX, META_REMOVAL_TIMEOUT, OPERATION_ABANDONED,
-    OPERATION_POLL, TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
+    OPERATION_POLL, PROMOTION_ATTEMPTS_MAX, TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::operations::Operations;
 
@@ -269,7 +268,7 @@ impl Membership {
         operation: &str,
     ) -> Result<(), ChangeError> {
         let node = change.node();
-        let catch_up = async {
+        let catch_up = || async move {
             tokio::select! {
                 biased;
                 added = replica.members().add_learner(node) => added,
@@ -279,10 +278,17 @@ impl Membership {
         match change {
             GroupChange::AddVoter(_) if replica.status().voters().contains(&node) => {}
             GroupChange::AddVoter(_) => {
-                catch_up.await?;
-                replica.members().promote(node).await?;
+                for attempt in 1..=PROMOTION_ATTEMPTS_MAX {
+                    catch_up().await?;
+                    match replica.members().promote(node).await {
+                        Ok(()) => break,
+                        // Under heavy writes, a learner that has only just caught up may fall behind again.
+                        Err(ChangeError::Lagging(_)) if attempt < PROMOTION_ATTEMPTS_MAX => {}
+                        Err(error) => return Err(error),
+                    }
+                }
             }
-            GroupChange::AddLearner(_) => catch_up.await?,
+            GroupChange::AddLearner(_) => catch_up().await?,
             // Every node needs a replica of the cluster metadata.
             GroupChange::RemoveVoter(_) if replica.id() == META_GROUP => {
                 return replica.members().demote(node).await;
@@ -399,9 +405,8 @@ impl Membership {
             let detail = format!("cannot remove node {node}: it is the last node of the cluster");
             return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail));
         }
-        for group in self.data_groups_of(&metadata, node).await.into_iter().chain([META_GROUP]) {
-            self.await_removable(group, node).await?;
-        }
+        let groups = self.data_groups_of(&metadata, node).await.into_iter().chain([META_GROUP]);
+        try_join_all(groups.map(|group| self.check_removal(group, node))).await?;
         let operation = self.operations.create("remove-node", None, Some(node));
         self.operations.record(operation.clone()).await?;
         let membership = self.clone();
@@ -430,6 +435,8 @@ impl Membership {
             for group in self.data_groups_of(&metadata, node).await {
                 self.remove_from(group, node).await?;
             }
+            // Leaving the metadata cannot be undone, and the first check may be old by now.
+            self.check_removal(META_GROUP, node).await.map_err(partly_applied)?;
             let expel = |metadata: &mut ClusterMetadata| {
                 let is_removed = metadata.remove_node(node);
                 Ok(MetadataChange::write_if(is_removed, is_removed))
@@ -459,14 +466,17 @@ impl Membership {
         Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
     }
 
-    /// Waits briefly until removing `node` is safe: a new leader may not have reached all voters.
-    async fn await_removable(&self, group: GroupId, node: NodeId) -> Result<()> {
-        let until = Instant::now() + VOTER_ACKED_WITHIN;
-        loop {
-            match check_removable(&self.admin.view_from_leader(group).await?, node) {
-                Err(_) if Instant::now() < until => tokio::time::sleep(OPERATION_POLL).await,
-                result => return result,
-            }
+    /// Fails if removing `node` would cost a group its quorum. The removal itself repeats the check.
+    async fn check_removal(&self, group: GroupId, node: NodeId) -> Result<()> {
+        let request = AdminRequest::CheckRemoval { group, node };
+        self.admin.query_leader(group, &request).await.map_err(nothing_written)
+    }
+
+    /// Handles [`AdminRequest::CheckRemoval`].
+    pub(crate) async fn check_removal_local(&self, group: GroupId, node: NodeId) -> Result<()> {
+        match self.storage.replica(group)?.members().may_remove_voter(node).await {
+            Ok(()) | Err(ChangeError::NotAMember(_)) => Ok(()),
+            Err(error) => Err(change_error(group, error)),
         }
     }
 
@@ -615,35 +625,10 @@ fn abandoned_learner(metadata: &ClusterMetadata, group: &Group) -> Option<NodeId
     })
 }
 
-/// Fails if removing a node would cost the group its quorum, according to the leader's view. The check is
-/// repeated during the removal.
-fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
-    let voters = &view.summary.voters;
-    if !voters.contains(&node) {
-        return Ok(());
-    }
-    let rest = voters.len() - 1;
-    let healthy = view.healthy_voters().filter(|&voter| voter != node).count();
-    if rest > 0 && healthy > rest / 2 {
-        return Ok(());
-    }
-    let group = view.summary.id;
-    if rest == 0 {
-        let detail = format!(
-            "node {node} is the last voter of group {group}; first add another with POST /v1/cluster/groups/{group}/voters"
-        );
-        return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group));
-    }
-    let detail = format!(
-        "without node {node}, group {group} would have {rest} voters, {healthy} of them healthy, \
-            which is not a quorum"
-    );
-    Err(would_lose_quorum(group, &detail))
-}
-
 fn would_lose_quorum(group: GroupId, problem: &str) -> Error {
     let detail = format!(
-        "{problem}; first start or remove the voters that are down, or add a voter with POST /v1/cluster/groups/{group}/voters"
+        "{problem}; first repair or remove the voters that are not caught up, or \
+         add a voter with POST /v1/cluster/groups/{group}/voters"
     );
     Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group)
 }

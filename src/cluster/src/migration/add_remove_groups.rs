@@ -133,12 +133,12 @@ impl Migration {
         }
     }
 
-    /// Returns the current replica placement, treating every reachable node as eligible for replicas.
+    /// Returns the current replica placement, treating every working node as eligible for replicas.
     fn current_placement(&self, metadata: &ClusterMetadata) -> Placement {
         let trust = |node: NodeId| {
             if metadata.drained.contains(&node) {
                 NodeTrust::Lost
-            } else if self.storage.is_alive(node) && metadata.may_join_groups(node) {
+            } else if self.availability.is_working(node) && metadata.may_join_groups(node) {
                 NodeTrust::Stable
             } else {
                 NodeTrust::Suspect

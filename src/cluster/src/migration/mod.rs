@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::health::availability::Availability;
 use crate::limits::{MIGRATION_LONG_STEPS_MAX, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
 use crate::membership::{GroupLocks, Membership};
 use crate::migration::copy::MigratedSlots;
@@ -40,6 +41,7 @@ use crate::operations::Operations;
 pub struct Migration {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
+    availability: Arc<Availability>,
     copier: SlotCopier,
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
@@ -51,6 +53,7 @@ pub struct Migration {
 impl Migration {
     pub(crate) fn new(
         node: &Node,
+        availability: Arc<Availability>,
         admin: Arc<AdminClient>,
         operations: Arc<Operations>,
         membership: Arc<Membership>,
@@ -60,6 +63,7 @@ impl Migration {
             copier: SlotCopier::new(node.requests().clone()),
             requests: node.requests().clone(),
             metadata: node.metadata_store().clone(),
+            availability,
             admin,
             operations,
             membership,

@@ -24,7 +24,7 @@ pub(crate) struct MetaGroup {
     pub(crate) manual_voters: Option<usize>,
     pub(crate) leader: NodeId,
     pub(crate) voters: BTreeSet<NodeId>,
-    /// The learners that have nearly all of the log.
+    /// The learners that are caught up.
     pub(crate) caught_up: BTreeSet<NodeId>,
 }
 

@@ -49,7 +49,8 @@ pub(crate) enum NodeTrust {
     Stable,
     /// The node is down, has just returned, or is full. It keeps its replicas but gets no new ones.
     Suspect,
-    /// The node's replicas move to other nodes: it has been down for a long time, or is being drained.
+    /// The node's replicas move to other nodes: it has been down or has stored no entries for a long time,
+    /// or is being drained.
     Lost,
     /// The node has lost its data and has joined again under a new id. It loses its votes before the new id
     /// gets any. Otherwise both would count towards the quorum, and the failure of one machine would cost two

@@ -35,6 +35,8 @@ mod snapshot_repair;
 mod staging;
 mod stale_leader_hint;
 mod stale_read;
+#[cfg(feature = "simulation")]
+mod stuck_disk;
 mod task_supervision;
 mod txn;
 mod unowned_slots;

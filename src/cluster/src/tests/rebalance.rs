@@ -79,7 +79,8 @@ async fn change_of_one_voter_is_one_log_entry() {
     let before = replica.status().view(false).log_last.unwrap();
     replica.members().remove_voter(gone).await.unwrap();
     until("the voter is gone", || !metadata(node).groups[&1].contains(&gone)).await;
-    assert_eq!(replica.status().view(false).log_last, Some(before + 1));
+    // A blank entry, which tests the disks of the remaining voters, precedes the change.
+    assert_eq!(replica.status().view(false).log_last, Some(before + 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

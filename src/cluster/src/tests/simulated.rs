@@ -1,4 +1,4 @@
-//! Three simulated nodes on one thread, each in its own runtime with a paused clock, driven round-robin.
+//! Simulated nodes on one thread, each in its own runtime with a paused clock, driven round-robin.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -70,6 +70,8 @@ pub(super) struct Simulated {
     disk: FaultyDisk,
     snapshots: FaultySnapshots,
     pub(super) node: ClusterNode,
+    /// Whether the log completes no writes.
+    pub(super) is_disk_stuck: bool,
 }
 
 impl Simulated {
@@ -93,13 +95,15 @@ impl Simulated {
             steps.step();
         }
         let node = runtime.block_on(starting).unwrap().unwrap();
-        Self { world, runtime, steps, disk, snapshots, node }
+        Self { world, runtime, steps, disk, snapshots, node, is_disk_stuck: false }
     }
 
     fn step(&mut self) {
         let _here = enter(self.world.clone());
         self.runtime.block_on(async { tokio::time::sleep(TIME_SLICE).await });
-        self.steps.step();
+        if !self.is_disk_stuck {
+            self.steps.step();
+        }
     }
 
     /// Enters the node's world and runtime first, because tokio uses the real clock outside.
@@ -121,6 +125,8 @@ impl Simulated {
 
 pub(super) struct Cluster {
     seed: u64,
+    size: NodeId,
+    configure: fn(&mut Config),
     wires: MemoryNet,
     now_ns: Rc<Cell<u64>>,
     dir: TempDir,
@@ -133,10 +139,15 @@ fn addr(id: NodeId, port: u16) -> SocketAddr {
 
 impl Cluster {
     pub(super) fn start(seed: u64) -> Self {
+        Self::start_with(seed, 3, |_| {})
+    }
+
+    pub(super) fn start_with(seed: u64, size: NodeId, configure: fn(&mut Config)) -> Self {
         let dir = quorate_test_dir::tempdir().unwrap();
         let now_ns = Rc::new(Cell::new(1_000_000_000));
-        let mut cluster = Self { seed, wires: MemoryNet::default(), now_ns, dir, nodes: Vec::new() };
-        for id in 1..=3 {
+        let mut cluster =
+            Self { seed, size, configure, wires: MemoryNet::default(), now_ns, dir, nodes: Vec::new() };
+        for id in 1..=size {
             let node = Simulated::start(&cluster, id, FaultyDisk::default(), FaultySnapshots::default());
             cluster.nodes.push(node);
         }
@@ -145,21 +156,23 @@ impl Cluster {
     }
 
     fn config(&self, id: NodeId) -> Config {
-        Config {
+        let mut config = Config {
             id,
             data_dir: PathBuf::from(self.dir.path()).join(id.to_string()),
             peer: addr(id, 42),
-            seeds: (1..=3).map(|id| addr(id, 42).to_string()).collect(),
-            bootstrap_expect: 3,
+            seeds: (1..=self.size).map(|id| addr(id, 42).to_string()).collect(),
+            bootstrap_expect: self.size as usize,
             groups: 2,
             log_segment: 64 << 10,
             rebalance: false,
             ..Config::default()
-        }
+        };
+        (self.configure)(&mut config);
+        config
     }
 
     /// Drives all nodes until `holds` returns `true`.
-    fn until(&mut self, holds: impl Fn(&[Simulated]) -> bool) {
+    pub(super) fn until(&mut self, holds: impl Fn(&[Simulated]) -> bool) {
         for _ in 0..TIME_SLICES_MAX {
             if holds(&self.nodes) {
                 return;
@@ -199,7 +212,7 @@ impl Cluster {
         self.nodes[at].runtime.block_on(work).unwrap()
     }
 
-    fn write(&mut self, at: usize, value: &'static str) -> Result<WriteOk> {
+    pub(super) fn write(&mut self, at: usize, value: &'static str) -> Result<WriteOk> {
         self.at(at, |node| async move { write(&node, set("key", value)).await })
     }
 

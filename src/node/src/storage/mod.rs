@@ -334,12 +334,6 @@ impl Storage {
         self.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
     }
 
-    /// Returns how many followers are guaranteed to have an acknowledged write: a majority minus the leader,
-    /// in the smallest of this node's data groups.
-    pub fn guaranteed_followers(&self) -> usize {
-        self.data_groups().map(|group| group.status().voters().len() / 2).min().unwrap_or(0)
-    }
-
     /// Measures and limits the memory of frozen views in the background.
     pub fn check_views(self: &Arc<Self>) {
         if !self.views.is_in_use() {

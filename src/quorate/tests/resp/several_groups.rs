@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_base::key::Key;
-use quorate_cluster::ClusterNode;
 use quorate_cluster::backup_repository::BackupHead;
+use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_group::{Batch, Group};
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
 use quorate_state::command::{
@@ -236,5 +236,26 @@ async fn wait_counts_the_followers_in_every_written_group() {
             assert!(!redis.read_reply().await.starts_with('-'), "{command}");
         }
         assert_eq!(redis.call("WAIT 2 100").await, ":1", "{pipeline:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_with_one_voter_has_no_followers_at_any_node() {
+    let cluster = Cluster::with_groups(3, 3).await;
+    for node in [2, 3] {
+        cluster.client(0).delete(&format!("/v1/cluster/groups/1/voters/{node}?wait=30s")).await.json(200);
+    }
+    let node = &cluster.servers[0].node;
+    let added = node.membership().change_group(1, GroupChange::AddLearner(2)).await.unwrap();
+    cluster.client(0).get(&format!("/v1/operations/{}?wait=30s", added.id)).await.json(200);
+    for server in cluster.servers.iter().rev() {
+        // The key `b` belongs to group 1, and `a` to a group with three voters.
+        for (key, followers) in [("b", 0), ("a", 1)] {
+            let mut redis = Redis::connect(server.resp).await;
+            assert_eq!(redis.call(&format!("SET {key} 1")).await, "+OK");
+            let (wait, count) = if followers == 0 { ("WAIT 1 50", ":0") } else { ("WAIT 2 0", ":2") };
+            assert_eq!(redis.call(wait).await, count);
+            assert_eq!(redis.call("WAITAOF 1 1 0").await, format!("[:1, :{followers}]"));
+        }
     }
 }

@@ -348,8 +348,9 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("generic", "waitaof", 4, "7.2.0", "Get the number of replicas that synced the writes.")
             .differs(
-                "Returns immediately. In `sync` mode the reply is 1 and the size of the majority minus one, \
-                 where the 1 stands for one member of that majority. Returns 0 and 0 if the connection may \
+                "Ignores the timeout. In `sync` mode the reply is 1 and the size of the majority minus one, \
+                 where the 1 stands for one member of that majority. The second number is 0 if a leader \
+                 does not respond. Returns 0 and 0 if the connection may \
                  have written to a `semi-sync` or `async` namespace.",
             ),
         ServerCommand::WaitAof,

@@ -97,7 +97,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
         ServerCommand::Wait => wait::in_transaction(call).await,
-        ServerCommand::WaitAof => wait::wait_aof(call),
+        ServerCommand::WaitAof => wait::wait_aof(call).await,
         ServerCommand::Watch => flatten(transaction::watch(call).await),
     })
 }

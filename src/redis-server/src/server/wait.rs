@@ -73,7 +73,7 @@ async fn count_followers(call: &mut Call<'_>) -> Result<(WaitOptions, FollowerCo
 /// the connection. The first number stands for one member of the majority, and the second for the others. In
 /// the weaker replication modes, waiting would not help: a write may have been lost since it was
 /// acknowledged.
-pub(super) fn wait_aof(call: &Call<'_>) -> Value {
+pub(super) async fn wait_aof(call: &mut Call<'_>) -> Value {
     let [local, replicas, timeout] = call.arguments else { return Value::err("syntax error") };
     match (number(local), number(replicas), number(timeout)) {
         (None, _, _) => Value::err("value is not an integer or out of range"),
@@ -84,7 +84,12 @@ pub(super) fn wait_aof(call: &Call<'_>) -> Value {
         _ => {
             let namespace = (call.session.write_scope != WriteScope::Any).then_some(call.session.namespace);
             let is_synced = !call.session.has_async_write && call.node.syncs_writes(namespace);
-            let counts = if is_synced { [1, call.node.storage().guaranteed_followers()] } else { [0, 0] };
+            let written = call.session.written_groups;
+            let counts = if is_synced {
+                [1, call.node.count_followers(|group| written.may_contain(group)).await.in_majority()]
+            } else {
+                [0, 0]
+            };
             Value::Array(counts.into_iter().map(Value::count).collect())
         }
     }
