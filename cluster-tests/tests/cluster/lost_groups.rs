@@ -188,7 +188,8 @@ async fn runbook_restores_full_health_after_two_nodes_are_destroyed_under_load()
             let plan = recover(cluster, &[2, 4, 5]).await?;
             ensure!(
                 plan.contains("a quorum in groups 0,2,3,4,5")
-                    && plan.contains("Group 1 is recovered from node 2"),
+                    && plan.contains("Group 1 is recovered from node 2")
+                    && plan.contains("Slots that may lose their latest writes: "),
                 "{plan}"
             );
             for id in lost {

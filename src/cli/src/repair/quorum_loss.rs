@@ -10,6 +10,7 @@ use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
 use quorate_common::health::named;
+use quorate_state::map::SlotSpan;
 use quorate_util::clock::wall_ms;
 use serde_json::json;
 
@@ -68,7 +69,9 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
     if !plan.intact_groups.is_empty() {
         lines.push(format!("The survivors have a quorum in {}.", named("group", &plan.intact_groups)));
     }
-    for (group, GroupPlan { source, last_index, written_ms, deleted, .. }) in &plan.recovered_groups {
+    for (group, GroupPlan { source, last_index, written_ms, rolled_back_slots, deleted, .. }) in
+        &plan.recovered_groups
+    {
         let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.saturating_sub(at_ms) / 1000));
         let contents = if *group == 0 { "changes to users, namespaces and settings" } else { "writes" };
         lines.push(match last_index {
@@ -78,14 +81,20 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
             ),
             None => format!("Group {group} restarts empty, because no survivor can read a replica. All its keys are lost."),
         });
+        if !rolled_back_slots.is_empty() {
+            lines.push(format!(
+                "  Slots that may lose their latest writes: {}",
+                render_slots(rolled_back_slots)
+            ));
+        }
         for (node, reason) in deleted {
             lines.push(format!("  The replica of node {node} does not load, and is deleted: {reason}"));
         }
     }
-    if plan.unowned_slots > 0 {
+    if !plan.unowned_slots.is_empty() {
         lines.push(format!(
-            "No surviving replica owns {} of the slots, so their keys may be lost.",
-            plan.unowned_slots
+            "No surviving replica owns these slots, so all their keys may be lost: {}",
+            render_slots(&plan.unowned_slots)
         ));
     }
     lines.push(format!("Transactions and slot migrations in doubt: {}", plan.in_doubt.len()));
@@ -95,6 +104,11 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
             .to_owned(),
     );
     lines.join("\n")
+}
+
+fn render_slots(spans: &[SlotSpan]) -> String {
+    let ranges: Vec<String> = spans.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+    ranges.join(",")
 }
 
 fn render_txn(TxnInDoubt { id, commits, missing_in, keys }: &TxnInDoubt) -> String {

@@ -10,6 +10,7 @@ use quorate_common::health::named;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_state::command::SkipVersions;
+use quorate_state::map::{SlotSet, SlotSpan};
 use serde::Serialize;
 
 use super::report::{ClusterReport, ReplicaReport, SurvivorReport};
@@ -28,8 +29,9 @@ pub struct RecoveryPlan {
     /// The known transactions and slot migrations whose outcome may differ from the one that their clients
     /// saw.
     pub in_doubt: Vec<TxnInDoubt>,
-    /// The number of slots that no surviving replica owns.
-    pub unowned_slots: usize,
+    /// The slots that no surviving replica owns, as ranges. Their keys are lost, except for those that an
+    /// unfinished migration has copied.
+    pub unowned_slots: Vec<SlotSpan>,
     #[serde(skip)]
     pub(super) recovery: PendingRecovery,
     #[serde(skip)]
@@ -48,6 +50,8 @@ pub struct GroupPlan {
     pub last_index: Option<u64>,
     /// When its last commands were proposed, in ms since the Unix epoch, if that is known.
     pub written_ms: Option<u64>,
+    /// The slots that continue from a surviving copy and lose the group's later writes, as ranges.
+    pub rolled_back_slots: Vec<SlotSpan>,
     /// The new voters.
     pub voters: BTreeSet<NodeId>,
     /// The nodes whose replicas do not load and are deleted, each with the reason.
@@ -110,10 +114,13 @@ impl RecoveryPlan {
             intact_groups,
             recovered_groups: lost_groups
                 .into_iter()
-                .map(|group| (group, plan_group(&reports, group)))
+                .map(|group| {
+                    let slots = rolled_back_slots(&states, group, &recovery.recovered_groups);
+                    (group, plan_group(&reports, group, &slots))
+                })
                 .collect(),
             in_doubt: in_doubt(&reports, &states, &recovery.recovered_groups),
-            unowned_slots: unowned_slots(&states).len(),
+            unowned_slots: unowned_slots(&states).spans(),
             recovery,
             peers: cluster.peers.into_iter().filter(|(node, _)| reports.contains_key(node)).collect(),
             reports,
@@ -234,7 +241,24 @@ fn supporters(reports: &Reports, group: GroupId, candidate: &ReplicaReport) -> B
     supporters
 }
 
-fn plan_group(reports: &Reports, group: GroupId) -> GroupPlan {
+/// Returns the slots that have a surviving copy, and that a recovered group may have written in its lost
+/// entries.
+fn rolled_back_slots(states: &OpenStates, group: GroupId, recovered: &BTreeSet<GroupId>) -> SlotSet {
+    let mut slots = states.get(&group).map(|state| state.owned.clone()).unwrap_or_default();
+    for (&source, state) in states {
+        for (id, released) in &state.released {
+            let is_destination = state.prepared.get(id).is_some_and(|groups| groups.contains(&group));
+            if source == group || is_destination {
+                slots = slots.union(released);
+            }
+        }
+    }
+    // A slot that has since migrated to an intact group has all its writes.
+    let intact = states.iter().filter(|(other, _)| !recovered.contains(other));
+    intact.fold(slots, |slots, (_, state)| slots.without(&state.owned))
+}
+
+fn plan_group(reports: &Reports, group: GroupId, rolled_back: &SlotSet) -> GroupPlan {
     let (source, replica) = most_advanced(reports, group).unzip();
     // The empty groups are spread over the survivors.
     let source = source.or_else(|| reports.keys().copied().cycle().nth(group as usize)).unwrap_or_default();
@@ -250,6 +274,7 @@ fn plan_group(reports: &Reports, group: GroupId) -> GroupPlan {
         source,
         last_index: replica.map(|replica| replica.last.index),
         written_ms: replica.and_then(|replica| replica.written_ms),
+        rolled_back_slots: rolled_back.spans(),
         voters,
         deleted,
         term: term + 1,
@@ -330,7 +355,7 @@ mod tests {
             ..Default::default()
         };
         let reports = by_node((1..).zip(survivors).map(report).collect()).unwrap();
-        (!has_quorum(&reports, 1)).then(|| plan_group(&reports, 1).source)
+        (!has_quorum(&reports, 1)).then(|| plan_group(&reports, 1, &SlotSet::none()).source)
     }
 
     #[test]
@@ -344,6 +369,32 @@ mod tests {
         );
         assert_eq!(source([old(), replica(1, 20, &[&[2, 3, 4]])]), Some(2), "node 1 has been removed");
         assert_eq!(source([old(), ReplicaReport { has_lost_power: true, ..old() }]), Some(1));
+    }
+
+    /// Group 1 is intact, group 2 has one outdated replica, and group 3 has none.
+    #[test]
+    fn plan_names_the_slots_that_lose_data() {
+        let owning = |span: SlotSpan, voters: &[NodeId]| ReplicaReport {
+            state: OpenState { owned: SlotSet::from_iter([span]), ..OpenState::default() },
+            ..replica(1, 9, &[voters])
+        };
+        let report = SurvivorReport {
+            node: 1,
+            replicas: BTreeMap::from([
+                (0, replica(1, 9, &[&[1]])),
+                (1, owning((0, 99), &[1])),
+                (2, owning((50, 199), &[1, 2])),
+            ]),
+            cluster: Some(ClusterReport {
+                peers: [(1, String::new())].into(),
+                groups: [1, 2, 3].into(),
+                ..ClusterReport::default()
+            }),
+            ..SurvivorReport::default()
+        };
+        let plan = RecoveryPlan::new(vec![report], &[2].into()).unwrap();
+        assert_eq!(plan.recovered_groups[&2].rolled_back_slots, [(100, 199)]);
+        assert_eq!(plan.unowned_slots, [(200, 16383)]);
     }
 
     #[test]
