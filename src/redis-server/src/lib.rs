@@ -34,6 +34,7 @@ pub mod limits;
 mod listener;
 mod metrics;
 mod monitor;
+mod pipeline_needs;
 mod pubsub;
 mod redirect;
 mod reply;

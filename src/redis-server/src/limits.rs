@@ -45,6 +45,12 @@ pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 pub const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// Maximum bytes of the announced keys and delayed messages on a node. Further messages are dropped.
 pub const REORDER_BUFFER_BYTES_MAX: usize = 128 << 20;
+/// Client libraries send a long pipeline in writes of at least this many bytes.
+pub const RESP_PIPELINE_CHUNK_BYTES_MIN: usize = 4 << 10;
+/// While a group is down, a long pipeline counts as complete once nothing has arrived for this time.
+pub const RESP_PIPELINE_GAP_MAX: Duration = Duration::from_millis(20);
+/// While a group is down, the longest wait for the rest of a long pipeline. Some clients never pause.
+pub const RESP_PIPELINE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Bytes read from a connection at once.
 pub const RESP_READ_BYTES: usize = 16 << 10;
 /// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft

@@ -71,6 +71,10 @@ impl WatchedKeys {
         self.conditions.contains_key(key)
     }
 
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.conditions.keys()
+    }
+
     /// Adds a key that is not watched yet.
     pub(crate) fn insert(&mut self, key: Key, unchanged: Condition) {
         self.bytes += Self::bytes_of(&key);
@@ -144,6 +148,8 @@ pub(crate) struct Session {
     pub(crate) commands: u64,
     /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
+    /// The error for the data commands of the current batch, if that needs a group without a quorum.
+    pub(crate) batch_refusal: Option<Box<Value>>,
     /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
     /// Whether the owner of the session sends `large_reply` after each run.
@@ -207,6 +213,7 @@ impl Session {
             ticket: None,
             commands: 0,
             closing: false,
+            batch_refusal: None,
             blocked: None,
             streams_replies: false,
             large_reply: None,

@@ -61,6 +61,8 @@ pub enum Property {
     WritesAnyKey,
     /// The command may write to another database than the selected one.
     WritesOtherDatabase,
+    /// The command may write to the meta group.
+    WritesMetaGroup,
     /// The write may be acknowledged before it is applied, if replication is asynchronous.
     AsyncAck,
     /// The command fetches missing keys from the origin, in a namespace with a loader.

@@ -132,6 +132,20 @@ impl Reader {
         Box::pin(self.router.until_done(group, deadline, attempt)).await.map_err(Error::without_outcome)
     }
 
+    /// Waits until a group serves reads of this consistency, as any read of its keys would.
+    ///
+    /// # Errors
+    /// Those of [`Self::read_group`].
+    pub async fn await_group(
+        &self,
+        group: GroupId,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<()> {
+        let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Compare(Vec::new()));
+        self.read_group(read, deadline).await.map(drop)
+    }
+
     fn admit_read(&self, replica: &Group, read: &GroupRead<impl ToRead>) -> Forwarded<()> {
         self.router.admit_leading(replica)?;
         self.router.check_read_locks(replica, &read.query)

@@ -35,6 +35,13 @@ impl Router {
         self.outage_of(group).is_some_and(|outage| outage >= self.request_timeout())
     }
 
+    /// Returns the groups that are known to have no quorum, even if they are only electing a leader.
+    pub fn groups_without_quorum(&self) -> Vec<GroupId> {
+        let mut groups: Vec<GroupId> = self.outages.0.read().keys().copied().collect();
+        groups.retain(|&group| self.outage_of(group).is_some());
+        groups
+    }
+
     /// Returns for how long a group has had no quorum, if it has none.
     pub(crate) fn outage_of(&self, group: GroupId) -> Option<Duration> {
         let outage = *self.outages.0.read().get(&group)?;

@@ -10,18 +10,20 @@ const fn client(name: &'static str, arity: i32, since: &'static str, summary: &'
 
 pub(super) const ACL: &[Spec] = &[
     server_spec("server", "acl|cat", -2, "6.0.0", "List the command categories, or the commands in one."),
-    server_spec("server", "acl|deluser", -3, "6.0.0", "Delete users, and close their connections."),
+    server_spec("server", "acl|deluser", -3, "6.0.0", "Delete users, and close their connections.")
+        .with(&[Property::WritesMetaGroup]),
     server_spec("server", "acl|dryrun", -4, "7.0.0", "Check whether a user may run a command."),
     server_spec("server", "acl|genpass", -2, "6.0.0", "Generate a random password."),
     server_spec("server", "acl|getuser", 3, "6.0.0", "Get the rules of a user.")
         .differs("The hashes of passwords are omitted if the user holds more rights or databases than the caller."),
     Spec::help("server", "acl|help", "6.0.0"),
     server_spec("server", "acl|list", 2, "6.0.0", "List all users with their rules.").differs("As GETUSER."),
-    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file.").with(&[Property::AllDatabases]),
+    server_spec("server", "acl|load", 2, "6.0.0", "Replace all users with those of this node's ACL file.").with(&[Property::WritesMetaGroup, Property::AllDatabases]),
     server_spec("server", "acl|log", -2, "6.0.0", "List this node's denied commands and failed logins.").with(&[Property::AllDatabases]),
     server_spec("server", "acl|save", 2, "6.0.0", "Write all users to this node's ACL file.").with(&[Property::AllDatabases])
         .differs("Not needed to keep them: the cluster stores its users."),
     server_spec("server", "acl|setuser", -3, "6.0.0", "Create or change a user.")
+        .with(&[Property::WritesMetaGroup])
         .differs("A user can grant only the rights and databases that it holds, and cannot alter a user who holds more."),
     server_spec("server", "acl|users", 2, "6.0.0", "List the names of all users."),
     server_spec("server", "acl|whoami", 2, "6.0.0", "Get the user of this connection."),
@@ -122,7 +124,7 @@ pub(super) const CONFIG: &[Spec] = &[
         .differs("The pattern `*` omits `databases`. Request it by name. A password is shown as `(redacted)`."),
     Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
-    server_spec("server", "config|set", -4, "2.0.0", "Change settings.").with(&[Property::AllDatabases]).differs(
+    server_spec("server", "config|set", -4, "2.0.0", "Change settings.").with(&[Property::WritesMetaGroup, Property::AllDatabases]).differs(
         "acl-pubsub-default, acllog-max-len, latency-monitor-threshold, slowlog-log-slower-than, slowlog-max-len and \
          tracking-table-max-keys change on this node until it restarts. \
          maxmemory, maxmemory-policy, maxmemory-clients, maxclients, notify-keyspace-events and requirepass change \
@@ -133,24 +135,29 @@ pub(super) const CONFIG: &[Spec] = &[
 
 pub(super) const FUNCTION: &[Spec] = &[
     server_spec("scripting", "function|delete", 3, "7.0.0", "Delete a library and its functions.")
+        .with(&[Property::WritesMetaGroup])
         .differs("On the cluster port, deleting a missing library succeeds."),
     server_spec("scripting", "function|dump", 2, "7.0.0", "Serialize all libraries."),
-    server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all libraries."),
+    server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all libraries.")
+        .with(&[Property::WritesMetaGroup]),
     Spec::help("scripting", "function|help", "7.0.0"),
     server_spec("scripting", "function|kill", 2, "7.0.0", "Stop the running function.")
         .differs("Always returns NOTBUSY: a function is stopped automatically after 3 seconds."),
     server_spec("scripting", "function|list", -2, "7.0.0", "List the libraries and their functions."),
-    server_spec("scripting", "function|load", -3, "7.0.0", "Load a library.").differs(
-        "On the cluster port, loading the same code again succeeds. Invalid code is reported before an \
+    server_spec("scripting", "function|load", -3, "7.0.0", "Load a library.")
+        .with(&[Property::WritesMetaGroup])
+        .differs(
+            "On the cluster port, loading the same code again succeeds. Invalid code is reported before an \
          existing library. The error for an unknown option quotes its first 128 bytes, untrimmed.",
-    ),
+        ),
     server_spec(
         "scripting",
         "function|restore",
         -3,
         "7.0.0",
         "Load the libraries of a FUNCTION DUMP payload.",
-    ),
+    )
+    .with(&[Property::WritesMetaGroup]),
     server_spec("scripting", "function|stats", 2, "7.0.0", "Count the libraries and functions.")
         .differs("running_script is always null: functions do not block the server."),
 ];
@@ -174,11 +181,13 @@ pub(super) const MODULE: &[Spec] = &[
 pub(super) const SCRIPT: &[Spec] = &[
     server_spec("scripting", "script|exists", -3, "2.6.0", "Check whether scripts are in the script cache."),
     server_spec("scripting", "script|flush", -2, "2.6.0", "Remove all scripts from the script cache.")
+        .with(&[Property::WritesMetaGroup])
         .differs("Other nodes keep the scripts that they have run."),
     Spec::help("scripting", "script|help", "5.0.0"),
     server_spec("scripting", "script|kill", 2, "2.6.0", "Stop the running script.")
         .differs("Always returns NOTBUSY: a script is stopped automatically after 3 seconds."),
-    server_spec("scripting", "script|load", 3, "2.6.0", "Load a script for EVALSHA."),
+    server_spec("scripting", "script|load", 3, "2.6.0", "Load a script for EVALSHA.")
+        .with(&[Property::WritesMetaGroup]),
 ];
 
 pub(super) const PUBSUB: &[Spec] = &[

@@ -14,6 +14,7 @@
 //!   executed gets its reply.
 
 mod buffers;
+mod outage_check;
 mod receive;
 
 use std::future::poll_fn;
@@ -42,6 +43,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use self::outage_check::CheckedPipeline;
 use crate::arguments::ARGUMENT_BYTES;
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
@@ -95,6 +97,8 @@ struct Connection {
     read_deadline: Option<Instant>,
     /// Whether commands arrived after the listener began to stop.
     received_during_shutdown: bool,
+    /// The current pipeline, if it began during the outage of a group.
+    checked: Option<Box<CheckedPipeline>>,
     session: Session,
     shared: Arc<RespShared>,
     /// The connection's time slice on its thread. It restarts after each wait for the client.
@@ -178,6 +182,7 @@ impl Connection {
             stall_deadline: None,
             read_deadline: None,
             received_during_shutdown: false,
+            checked: None,
             session,
             shared,
             time_slice: YieldBudget::start(),
@@ -193,7 +198,7 @@ impl Connection {
             }
             self.charge_arguments(0, 0);
             self.release_buffers();
-            if (self.parser.is_within_command() || !self.input.is_empty())
+            if self.has_more_input()
                 && let Some(node) = self.shared.node()
             {
                 // Boxing keeps the timer out of the future of every connection.
@@ -206,6 +211,11 @@ impl Connection {
         }
     }
 
+    /// Returns whether any part of a command has arrived after the parsed ones.
+    fn has_more_input(&self) -> bool {
+        self.parser.is_within_command() || !self.input.is_empty()
+    }
+
     /// Parses and executes one batch of commands. Returns whether there was any.
     async fn execute_input(
         &mut self,
@@ -213,9 +223,15 @@ impl Connection {
     ) -> Result<bool, CloseReason> {
         self.input_charge.grow_to(self.input.len());
         let mut frames = Few::new();
+        let buffered = self.input.len();
         let protocol_error = self.next_batch(&mut frames).err();
         let has_commands = !frames.is_empty() || protocol_error.is_some();
+        if self.needs_outage_check(&frames) {
+            let frame_bytes = buffered - self.input.len();
+            Box::pin(self.check_outages(&frames, frame_bytes)).await;
+        }
         self.execute(&frames, signals).await?;
+        self.advance_checked_pipeline(frames.len());
         match protocol_error {
             Some(error) if error.ends_connection() => {
                 let error = if self.needs_auth() { error.before_authentication() } else { error };

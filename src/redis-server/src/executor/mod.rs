@@ -179,7 +179,7 @@ impl Executor<'_> {
     /// data commands is boxed, because this future is part of every connection.
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
         let has_loader = self.node.read_through().has_loader(self.context.namespace);
-        if has_loader && self.session.queue.is_none() {
+        if has_loader && self.session.queue.is_none() && self.session.batch_refusal.is_none() {
             // As a trait object, because the compiler's check for `Send` would exceed its recursion limit.
             match self.load_missing(&frames[at..]).boxed().await {
                 Ok(loaded) => frames = &frames[..at + loaded],

@@ -23,7 +23,7 @@ use crate::limits::{
 use crate::reply::{unknown_command, unknown_subcommand};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
-use crate::{acl, databases, redirect, server, transaction, waiting};
+use crate::{acl, databases, pipeline_needs, redirect, server, transaction, waiting};
 
 /// What follows from offering a command to a run.
 pub(super) enum Next {
@@ -164,6 +164,9 @@ impl Executor<'_> {
             run.push_step(Some(entry.row), Step::Queued);
             return Ok(Next::Continue);
         }
+        if self.session.batch_refusal.is_some() {
+            self.check_in_refused_batch(run, entry, frame)?;
+        }
         match entry.kind {
             CommandKind::Data(command) => self.add_data(run, entry.row, command, &frame[1..]),
             // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
@@ -179,6 +182,29 @@ impl Executor<'_> {
                 Ok(Next::Continue)
             }
             CommandKind::Server(server) => Ok(Next::Alone(Alone::Server(server))),
+        }
+    }
+
+    /// Fails a command that uses data. Commands such as `SELECT` and `MULTI` are executed, so that the
+    /// connection has the state that its client expects.
+    #[cold]
+    fn check_in_refused_batch(
+        &mut self,
+        run: &mut CommandRun,
+        entry: &CommandEntry,
+        frame: &Frame,
+    ) -> Result<(), Value> {
+        let is_commit = matches!(entry.kind, CommandKind::Server(ServerCommand::Exec))
+            && self.session.queue.as_ref().is_some_and(|queue| !queue.is_aborted);
+        if is_commit {
+            self.session.end_transaction();
+            run.multi_at = None;
+        }
+        match &self.session.batch_refusal {
+            Some(refusal) if is_commit || pipeline_needs::uses_data(entry, frame) => {
+                Err(Value::clone(refusal))
+            }
+            _ => Ok(()),
         }
     }
 

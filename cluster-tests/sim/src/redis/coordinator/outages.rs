@@ -170,9 +170,9 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     }
     // The survivors cannot know yet that these requests need a group without a quorum.
     let twice = [&counters[..], &counters[..]].concat();
-    let reads = twice.iter().map(|counter| format!("GET {counter}")).collect();
-    let first_pipelines =
-        [increments(&twice, 0), reads].map(|commands| start(bench, 4, Pace::Busy, commands));
+    let reads: Vec<String> = twice.iter().map(|counter| format!("GET {counter}")).collect();
+    let first_pipelines = [(increments(&twice, 0), true), (reads.clone(), false)]
+        .map(|(commands, writes)| (start(bench, 4, Pace::Busy, commands), writes));
     sharing.stop();
     let pace = Pace::Every(500 * MS);
     let later = start(bench, 4, pace, multi(increments(&available, 0)));
@@ -183,8 +183,12 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     bench.finish("other groups, when the quorum is lost", sharing, REQUEST_TIMEOUT)?;
     bench.finish("other groups, during the outage", later, REQUEST_TIMEOUT)?;
     bench.finish("a single key of the interrupted round", single, REQUEST_TIMEOUT)?;
-    for load in first_pipelines {
-        let requests = bench.drain(load)?;
+    for (load, writes) in first_pipelines {
+        let mut requests = bench.drain(load)?;
+        if writes {
+            // Once its node knows of the outage, such a pipeline is refused as a whole.
+            requests.retain(|request| !request.values().all(|reply| matches!(reply, Value::Error(_))));
+        }
         let replies = requests.iter().flat_map(|request| request.values().zip(&twice));
         let failed = replies
             .filter(|(reply, key)| matches!(reply, Value::Error(_)) && available.contains(key))
@@ -198,15 +202,18 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     bench.require(aborted > 0, format!("{aborted} prepares were aborted"));
     bench.run.pass(SECOND)?;
     for &node in &survivors {
-        let mixed = bench.request(node, increments(&twice, 0))?;
-        let succeeded = mixed.values().filter(|value| matches!(value, Value::Integer(_))).count();
-        bench.require(
-            succeeded == 2 * available.len() && mixed.latency_ns < 250 * MS,
-            format!(
-                "{succeeded} commands of a pipeline for all groups succeed in {} ms",
-                mixed.latency_ns / MS
-            ),
-        );
+        // An increment that is applied despite its error would make the counters differ at the end.
+        for (commands, expected) in [(increments(&twice, 1), 0), (reads.clone(), 2 * available.len())] {
+            let mixed = bench.request(node, commands)?;
+            let succeeded = mixed.values().filter(|value| !matches!(value, Value::Error(_))).count();
+            bench.require(
+                succeeded == expected && mixed.latency_ns < 250 * MS,
+                format!(
+                    "{succeeded} commands of a pipeline for all groups succeed in {} ms (expected {expected})",
+                    mixed.latency_ns / MS
+                ),
+            );
+        }
     }
 
     for victim in outage.victims {

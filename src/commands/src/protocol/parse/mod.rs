@@ -143,7 +143,7 @@ impl Limits {
 }
 
 /// The state of a partially received multibulk command.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Multibulk {
     arguments: Frame,
     remaining: usize,
@@ -159,7 +159,7 @@ struct Multibulk {
 }
 
 /// Parses commands from the front of a growing buffer.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Parser {
     limits: Limits,
     partial: Option<Multibulk>,
