@@ -82,6 +82,7 @@ use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::read_consistency::Consistency;
 pub use quorate_common::namespace::MIRROR_STAMPS;
 use quorate_common::trace::SlowLog;
+pub use quorate_group::SlotOwnership;
 use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
 use read_through::Loaders;

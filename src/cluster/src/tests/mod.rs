@@ -41,4 +41,5 @@ mod task_supervision;
 mod txn;
 mod unowned_slots;
 mod watch;
+mod watched_groups;
 mod zones;

@@ -57,7 +57,7 @@ async fn recover(cluster: &mut TestCluster, plan: &RecoveryPlan) {
     }
 }
 
-fn name_in(node: &ClusterNode, group: GroupId, prefix: &str) -> String {
+pub(super) fn name_in(node: &ClusterNode, group: GroupId, prefix: &str) -> String {
     (0..)
         .map(|number| format!("{prefix}{number}"))
         .find(|name| node.group_of(&key(name)) == Ok(group))

@@ -208,7 +208,7 @@ async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
 }
 
 /// Waits for the end of an operation.
-async fn await_done(node: &ClusterNode, started: Result<Operation>) {
+pub(super) async fn await_done(node: &ClusterNode, started: Result<Operation>) {
     let finished = node.operations().wait(&started.unwrap().id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }

@@ -391,7 +391,10 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Page(_) | GroupQuery::Count(_) => map.view().key_set_undecided_since(now_ms),
         // The client of a transaction gets its reply before the participants have applied the writes.
-        GroupQuery::Changes(_) => map.txns().undecided_since_any(),
+        GroupQuery::Changes(request) => match request.key() {
+            Some(key) => since(&key),
+            None => map.txns().undecided_since_any(),
+        },
     }
 }
 

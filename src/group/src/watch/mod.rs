@@ -6,6 +6,7 @@
 
 pub(crate) mod blocked_keys;
 pub(crate) mod keyspace_events;
+pub(crate) mod ownership;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use quorate_base::key::{Key, NAMESPACE_BYTES};
+use quorate_base::slot::{Slot, slot_of};
 use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_state::command::{Invalidation, SkipVersions};
 use quorate_state::map::{ChangeKind, ChangeRecord, Revision, TtlMap};
@@ -20,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use self::ownership::SlotOwnership;
 use crate::limits::CHANGES_PAGE_MAX;
 
 /// The position of a change in a group's log, or a position between two changes.
@@ -47,8 +51,6 @@ impl ChangePosition {
 
 /// The keys of a watch: a single key, or all keys with a prefix. Both include the namespace, as in
 /// [`Key::as_bytes`].
-///
-/// [`Key::as_bytes`]: quorate_base::key::Key::as_bytes
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchedKeys {
     /// Exactly this key.
@@ -58,7 +60,13 @@ pub enum WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Returns whether a change may affect these keys. A slot migration affects every watcher.
+    /// Returns the slot of a single key.
+    pub fn slot(&self) -> Option<Slot> {
+        let Self::One(key) = self else { return None };
+        key.get(NAMESPACE_BYTES..).map(slot_of)
+    }
+
+    /// Returns whether a change may affect these keys.
     pub fn include(&self, change: &ChangeRecord) -> bool {
         let (Self::One(watched) | Self::Prefix(watched)) = self;
         match (&change.kind, self) {
@@ -66,6 +74,12 @@ impl WatchedKeys {
             (ChangeKind::Put(key) | ChangeKind::Removed(key, _), Self::Prefix(_)) => {
                 key.as_bytes().starts_with(watched)
             }
+            (
+                ChangeKind::Flushed(_, slots)
+                | ChangeKind::Invalidated(_, slots)
+                | ChangeKind::AcquiredSlots(_, _, slots),
+                _,
+            ) if self.slot().is_some_and(|slot| !slots.contains(slot)) => false,
             (ChangeKind::Flushed(Some(namespace), _), _) => {
                 watched.is_empty() || watched.starts_with(&namespace.to_be_bytes())
             }
@@ -89,6 +103,22 @@ pub struct ChangesAfter {
     pub after: Option<ChangePosition>,
     /// The keys whose changes are returned.
     pub keys: WatchedKeys,
+    /// If set, the page has at most one change: the last migration of the keys to this group up to this
+    /// revision. If that is still buffered, the changes before it may have been compacted.
+    pub last_migration_until: Option<Revision>,
+}
+
+impl ChangesAfter {
+    /// Requests the changes of `keys`.
+    pub fn new(after: Option<ChangePosition>, keys: WatchedKeys) -> Self {
+        Self { after, keys, last_migration_until: None }
+    }
+
+    /// Returns the key, if the request is for a single one.
+    pub fn key(&self) -> Option<Key> {
+        let WatchedKeys::One(key) = &self.keys else { return None };
+        Key::from_stored(key.clone().into()).ok()
+    }
 }
 
 /// A change with its position.
@@ -109,6 +139,8 @@ pub struct ChangesPage {
     pub end: ChangePosition,
     /// The revision up to which the changes are complete at `end`.
     pub revision: Revision,
+    /// The group's slots when the page was read, which is later than `end` if the page is full.
+    pub ownership: Box<SlotOwnership>,
 }
 
 /// State shared by the change buffers of a node: the number of buffers that split the memory limit, and a
@@ -132,7 +164,7 @@ impl ChangeNotifier {
         Self { bytes_max: plan.change_bytes as usize, groups: AtomicUsize::new(0), changed: Notify::new() }
     }
 
-    /// Resolves when a key of any group has changed.
+    /// Resolves when a key of any group has changed after this call.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -152,6 +184,23 @@ struct BufferedChanges {
     compacted: ChangePosition,
     changes: VecDeque<(ChangePosition, ChangeRecord)>,
     bytes: usize,
+}
+
+impl BufferedChanges {
+    fn last_migration(
+        &self,
+        after: ChangePosition,
+        until: Revision,
+        keys: &WatchedKeys,
+    ) -> Option<PositionedChange> {
+        let mut later = self.changes.iter().rev().take_while(|(position, _)| *position > after);
+        let (position, change) = later.find(|(_, change)| {
+            matches!(change.kind, ChangeKind::AcquiredSlots(..))
+                && change.revision <= until
+                && keys.include(change)
+        })?;
+        Some(PositionedChange { position: *position, change: change.clone() })
+    }
 }
 
 impl ChangeBuffer {
@@ -180,7 +229,7 @@ impl ChangeBuffer {
         }
         drop(buffer);
         if has_changes {
-            self.shared.changed.notify_one();
+            self.shared.changed.notify_waiters();
         }
     }
 
@@ -190,12 +239,25 @@ impl ChangeBuffer {
         let applied = ChangePosition::index_of(applied, map.version());
         let end = ChangePosition::end_of(applied);
         let after = request.after.unwrap_or(end);
-        let mut page = ChangesPage { changes: Vec::new(), end: end.max(after), revision: map.revision() };
+        let ownership = Box::new(SlotOwnership::of(map));
+        let mut page =
+            ChangesPage { changes: Vec::new(), end: end.max(after), revision: map.revision(), ownership };
         if after >= end {
             return Some(page);
         }
         let buffer = self.buffer.lock();
-        if buffer.next <= applied || after < buffer.compacted {
+        if buffer.next <= applied {
+            return None;
+        }
+        if let Some(until) = request.last_migration_until {
+            let migration = buffer.last_migration(after, until, &request.keys);
+            if migration.is_none() && after < buffer.compacted {
+                return None;
+            }
+            page.changes.extend(migration);
+            return Some(page);
+        }
+        if after < buffer.compacted {
             return None;
         }
         for (position, change) in
@@ -235,7 +297,6 @@ fn bytes_of(change: &ChangeRecord) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
     use quorate_state::command::{BatchBuilder, Command};
 
     use super::*;
@@ -247,7 +308,7 @@ mod tests {
 
     fn after(index: u64, item: u32, keys: &[u8]) -> ChangesAfter {
         let keys = WatchedKeys::Prefix([&[0, 0], keys].concat());
-        ChangesAfter { after: Some(ChangePosition { index, item }), keys }
+        ChangesAfter::new(Some(ChangePosition { index, item }), keys)
     }
 
     fn versions(page: Option<ChangesPage>) -> Option<Vec<u64>> {

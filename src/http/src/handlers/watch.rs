@@ -129,13 +129,13 @@ pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiRes
     let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
     let namespace_epoch =
         app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;
-    let mut watcher = app.node.watches().watch(watch, cursor);
-    let late = || {
-        Error::of_read(
-            ErrorKind::NoLeader,
-            "timed out starting the watch: not every Raft group has a reachable leader; retry",
-        )
+    let detail = if watch.key.is_some() {
+        "timed out starting the watch: the key's group has no reachable leader, or the key is locked or migrating; retry"
+    } else {
+        "timed out starting the watch: not every Raft group has a reachable leader; retry"
     };
+    let mut watcher = app.node.watches().watch(watch, cursor);
+    let late = || Error::of_read(ErrorKind::NoLeader, detail);
     timeout_at(deadline, watcher.begin()).await.map_err(|_| late())?;
     let ends = within.map(|within| Instant::now() + within);
     let stream = WatchStream {

@@ -209,6 +209,13 @@ impl Router {
         self.metadata.get()
     }
 
+    /// Replaces the local copy of the metadata, so that a test can make the node miss changes that it cannot
+    /// fetch either.
+    #[cfg(feature = "testing")]
+    pub fn replace_metadata(&self, metadata: &ClusterMetadata) {
+        self.metadata.set(metadata.clone());
+    }
+
     /// Waits up to [`ROUTE_PAUSE`] for newer metadata, after a group has contradicted the local copy.
     pub(crate) async fn await_table(&self) {
         let mut metadata = self.metadata.subscribe();

@@ -85,6 +85,7 @@ impl Router {
             match query {
                 GroupQuery::Keys(keys) => keys.iter().any(|(key, _)| is_hidden(key.borrow())),
                 GroupQuery::Compare(keys) => keys.iter().any(|(key, _)| is_hidden(key.borrow())),
+                GroupQuery::Changes(request) if let Some(key) = request.key() => is_hidden(&key),
                 GroupQuery::Page(_) | GroupQuery::Count(_) | GroupQuery::Changes(_) => {
                     map.txns().keys_of(stalled).any(is_hidden)
                 }

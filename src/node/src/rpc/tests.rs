@@ -21,7 +21,7 @@ use quorate_state::command::{
 };
 use quorate_state::map::{
     ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, Revision,
-    ScanRequest, SlotSpan, Usage, ValuePart,
+    ScanRequest, SlotSet, SlotSpan, Usage, ValuePart,
 };
 
 fn bytes() -> impl Strategy<Value = Bytes> {
@@ -79,7 +79,7 @@ fn query() -> impl Strategy<Value = GroupQuery> {
     let watched =
         watched.prop_map(|(one, keys)| if one { WatchedKeys::One(keys) } else { WatchedKeys::Prefix(keys) });
     let changes = (option::of(change_position()), watched)
-        .prop_map(|(after, keys)| GroupQuery::Changes(ChangesAfter { after, keys }));
+        .prop_map(|(after, keys)| GroupQuery::Changes(ChangesAfter::new(after, keys)));
     prop_oneof![keys, walk, count, compare, changes]
 }
 
@@ -91,7 +91,11 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
     let what = prop_oneof![
         key().prop_map(ChangeKind::Put),
         key().prop_map(|key| ChangeKind::Removed(key, RemovalCause::Evict)),
-        any::<(u32, u64)>().prop_map(|(from, at)| ChangeKind::AcquiredSlots(from, Revision(at))),
+        any::<(u32, u64)>().prop_map(|(from, at)| ChangeKind::AcquiredSlots(
+            from,
+            Revision(at),
+            SlotSet::all()
+        )),
     ];
     let change =
         (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| PositionedChange {
@@ -102,6 +106,7 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
         changes,
         end,
         revision: Revision(version),
+        ownership: Box::default(),
     })
 }
 

@@ -1,26 +1,30 @@
-//! The watch dispatcher: one task per node follows all changes and puts them into the inboxes of the matching
-//! watchers, so that many watchers cost little more than one.
+//! Watch dispatchers. Each follows one feed and puts its changes into the inboxes of the matching watchers,
+//! so that many watchers cost little more than one.
 //!
-//! It reads the local replicas, and confirms with the leaders once a second that they are up to date.
+//! A dispatcher reads the local replicas, and confirms with the leaders once a second that they are current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::WatchedKeys;
+use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::merger::{ChangeMerger, SourcedChange};
-use super::{WatchCursor, Watches};
+use super::feed::{Feed, FeedPage, FeedPosition, FeedScope};
+use super::merger::SourcedChange;
+use super::{WatchCursor, Watches, await_newer_metadata};
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN,
-    WATCHER_QUEUE_KEY_BYTES, WATCHER_QUEUE_MAX,
+    REQUEST_TIMEOUT_DEFAULT, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_QUEUE_KEY_BYTES,
+    WATCHER_QUEUE_MAX,
 };
 
 const WATCH_PAUSE: Duration = Duration::from_millis(2);
@@ -40,8 +44,16 @@ pub(super) struct ChangeBatch {
     pub(super) text: OnceLock<Bytes>,
 }
 
-/// The position up to which all inboxes are filled, and when it was last confirmed to be complete.
-pub(super) type DispatchProgress = (WatchCursor, Instant);
+/// The contents of an inbox.
+pub(super) struct Delivery {
+    pub(super) batches: Vec<Arc<ChangeBatch>>,
+    /// The position up to which the inbox was filled, if that was requested or the inbox is closed.
+    pub(super) end: Option<FeedPosition>,
+    /// When `end` was last confirmed to be complete.
+    pub(super) confirmed: Option<Instant>,
+    /// Whether the inbox gets no more changes. The watcher must then catch up with a new one.
+    pub(super) is_closed: bool,
+}
 
 /// A watcher's queue of undelivered changes.
 #[derive(Debug)]
@@ -58,11 +70,16 @@ struct PendingChanges {
     changes: usize,
     /// Whether the inbox overflowed and changes were dropped.
     is_incomplete: bool,
+    /// The position after which the inbox gets no more changes.
+    closed_at: Option<FeedPosition>,
 }
 
 impl Inbox {
     fn put(&self, batch: &Arc<ChangeBatch>) {
         let mut waiting = self.waiting.lock();
+        if waiting.closed_at.is_some() {
+            return;
+        }
         let keys = batch.changes.iter().filter_map(|sourced| sourced.change.key());
         let key_bytes: usize = keys.map(|key| key.user_key().len()).sum();
         waiting.changes += batch.changes.len() + key_bytes / WATCHER_QUEUE_KEY_BYTES;
@@ -77,21 +94,21 @@ impl Inbox {
         self.notify.notify_one();
     }
 
-    fn close(&self) {
-        let mut waiting = self.waiting.lock();
-        waiting.is_incomplete = true;
-        waiting.batches = Vec::new();
-        drop(waiting);
+    fn close(&self, position: &FeedPosition) {
+        self.waiting.lock().closed_at.get_or_insert_with(|| position.clone());
         self.notify.notify_one();
     }
 
-    /// Takes the queued batches. Returns `None` if changes were dropped; the watcher must then catch up with
-    /// a new inbox.
-    pub(super) fn take(&self) -> Option<Vec<Arc<ChangeBatch>>> {
+    /// Takes the queued batches.
+    pub(super) fn take(&self) -> Delivery {
         let mut waiting = self.waiting.lock();
-        let taken = std::mem::take(&mut *waiting);
-        waiting.is_incomplete = taken.is_incomplete;
-        (!taken.is_incomplete).then_some(taken.batches)
+        waiting.changes = 0;
+        Delivery {
+            batches: std::mem::take(&mut waiting.batches),
+            end: waiting.closed_at.clone().filter(|_| !waiting.is_incomplete),
+            confirmed: None,
+            is_closed: waiting.is_incomplete || waiting.closed_at.is_some(),
+        }
     }
 
     pub(super) async fn filled(&self) {
@@ -99,18 +116,36 @@ impl Inbox {
     }
 }
 
-/// The inboxes of all watchers on this node, and how far they have been filled.
+/// The dispatchers of a node. One without watchers is idle.
+#[derive(Debug, Default)]
+pub(super) struct Dispatchers {
+    all: Mutex<BTreeMap<FeedScope, Arc<WatchDispatcher>>>,
+    added: Notify,
+}
+
+impl Dispatchers {
+    pub(super) fn of(&self, scope: FeedScope) -> Arc<WatchDispatcher> {
+        let create = || {
+            self.added.notify_one();
+            Arc::default()
+        };
+        self.all.lock().entry(scope).or_insert_with(create).clone()
+    }
+}
+
+/// The inboxes of all watchers of a feed, and how far they have been filled.
 #[derive(Debug, Default)]
 pub(crate) struct WatchDispatcher {
     state: Mutex<DispatcherState>,
     wake: Notify,
+    /// Notified when an attempt to start has succeeded or failed.
     started: Notify,
 }
 
 #[derive(Debug)]
 struct DispatcherState {
     /// The position up to which the inboxes are filled. `None` while the dispatcher is not running.
-    cursor: Option<WatchCursor>,
+    position: Option<FeedPosition>,
     /// When the dispatcher last confirmed with the leaders that it had missed no change.
     confirmed: Option<Instant>,
     one: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
@@ -123,7 +158,7 @@ struct DispatcherState {
 impl Default for DispatcherState {
     fn default() -> Self {
         Self {
-            cursor: None,
+            position: None,
             confirmed: None,
             one: BTreeMap::new(),
             prefixes: BTreeMap::new(),
@@ -171,6 +206,14 @@ impl DispatcherState {
         self.one.values().chain(self.prefixes.values()).flatten().filter_map(Weak::upgrade)
     }
 
+    /// Closes the inboxes of the single keys in these slots, whose changes continue in another feed.
+    fn close_slots(&self, slots: Option<&SlotSet>) {
+        let Some((slots, position)) = slots.zip(self.position.as_ref()) else { return };
+        for inbox in self.all().filter(|inbox| inbox.keys.slot().is_some_and(|slot| slots.contains(slot))) {
+            inbox.close(position);
+        }
+    }
+
     /// Removes dropped watchers. Returns whether any are left.
     fn tidy(&mut self) -> bool {
         for inboxes in [&mut self.one, &mut self.prefixes] {
@@ -199,47 +242,51 @@ impl DispatcherState {
 }
 
 impl WatchDispatcher {
-    /// Registers an inbox. It receives every change after the returned cursor.
+    /// Registers an inbox. It receives every change after the returned cursor. Returns `None` if the feed is
+    /// unavailable.
     pub(super) async fn join(
         &self,
         keys: WatchedKeys,
         confirmed_every: Duration,
-    ) -> (Arc<Inbox>, WatchCursor) {
+    ) -> Option<(Arc<Inbox>, WatchCursor)> {
         let confirmed_every = confirmed_every.clamp(WATCH_CONFIRMED_WITHIN, WATCH_CONFIRMED_EVERY);
         let waiting = Mutex::default();
         let notify = Notify::new();
         let inbox = Inbox { keys: keys.clone(), confirmed_every, waiting, notify };
         let inbox = Arc::new(inbox);
-        loop {
-            let started = self.started.notified();
-            {
-                let mut state = self.state.lock();
-                if let Some(cursor) = state.cursor.clone() {
-                    state.add(keys, &inbox);
-                    return (inbox, cursor);
-                }
-            }
+        let started = self.started.notified();
+        if self.state.lock().position.is_none() {
             self.wake.notify_one();
             started.await;
         }
-    }
-
-    pub(super) fn take(&self, inbox: &Inbox) -> (Option<Vec<Arc<ChangeBatch>>>, Option<DispatchProgress>) {
-        let state = self.state.lock();
-        (inbox.take(), state.cursor.clone().zip(state.confirmed))
-    }
-
-    fn begin(&self, cursor: WatchCursor, confirmed: Instant) {
         let mut state = self.state.lock();
-        state.cursor = Some(cursor);
+        let cursor = state.position.as_ref()?.cursor.clone();
+        state.add(keys, &inbox);
+        Some((inbox, cursor))
+    }
+
+    /// Takes the queued batches of an inbox, with the position after them.
+    pub(super) fn take(&self, inbox: &Inbox) -> Delivery {
+        let state = self.state.lock();
+        let delivery = inbox.take();
+        if delivery.is_closed {
+            return delivery;
+        }
+        Delivery { end: state.position.clone(), confirmed: state.confirmed, ..delivery }
+    }
+
+    fn begin(&self, position: FeedPosition, confirmed: Instant) {
+        let mut state = self.state.lock();
+        state.position = Some(position);
         state.confirmed = Some(confirmed);
         drop(state);
         self.started.notify_waiters();
     }
 
-    fn fill(&self, changes: Vec<SourcedChange>, cursor: &WatchCursor, confirmed: Option<Instant>) {
+    fn fill(&self, page: FeedPage, confirmed: Option<Instant>) {
         let mut state = self.state.lock();
-        for some in changes.chunks(BATCH_CHANGES_MAX) {
+        state.close_slots(page.arrived.as_ref());
+        for some in page.changes.chunks(BATCH_CHANGES_MAX) {
             let mut sorted = Sorted::new();
             for sourced in some {
                 if mutant!(DropWatchEvents)
@@ -256,81 +303,105 @@ impl WatchDispatcher {
                 }
             }
         }
-        state.cursor = Some(cursor.clone());
+        state.position = Some(page.end);
+        state.close_slots(page.absent.as_ref());
         state.confirmed = confirmed.or(state.confirmed);
     }
 
     fn end(&self) {
-        let state = std::mem::take(&mut *self.state.lock());
-        for inbox in state.all() {
-            inbox.close();
+        let mut state = self.state.lock();
+        if let Some(position) = &state.position {
+            for inbox in state.all() {
+                inbox.close(position);
+            }
         }
+        *state = DispatcherState::default();
     }
 }
 
 impl Watches {
     /// Fills the inboxes of the watchers. Never returns.
     pub async fn dispatch_changes(self) {
+        let mut scopes = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
         loop {
-            self.dispatcher.wake.notified().await;
-            let result = self.follow_changes().await;
-            self.dispatcher.end();
-            if let Err(error) = result {
-                tracing::debug!(%error, "watch dispatch was interrupted");
-                sleep(ROUTE_PAUSE).await;
-                self.dispatcher.wake.notify_one();
+            for (&scope, dispatcher) in self.dispatchers.all.lock().iter() {
+                if scopes.insert(scope) {
+                    running.push(self.run_dispatcher(scope, dispatcher.clone()));
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.dispatchers.added.notified() => {}
+                Some(()) = running.next() => {}
             }
         }
     }
 
-    async fn follow_changes(&self) -> Result<()> {
+    async fn run_dispatcher(&self, scope: FeedScope, dispatcher: Arc<WatchDispatcher>) {
+        loop {
+            dispatcher.wake.notified().await;
+            let result = self.follow_changes(scope, &dispatcher).await;
+            dispatcher.end();
+            if let Err(error) = result {
+                tracing::debug!(?scope, %error, "watch dispatch was interrupted");
+                await_newer_metadata(&self.requests).await;
+                dispatcher.started.notify_waiters();
+            }
+        }
+    }
+
+    async fn follow_changes(&self, scope: FeedScope, dispatcher: &WatchDispatcher) -> Result<()> {
+        let replicas = &self.requests.router.storage.replicas;
         let mut confirmed_at = Instant::now();
-        let mut merger =
-            ChangeMerger::from_now(&self.requests, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
-        self.dispatcher.begin(merger.cursor.clone(), confirmed_at);
+        let mut feed = Feed::open(&self.requests, scope, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
+        // The feed of one group may start earlier, but its watchers catch up to a later moment than this.
+        dispatcher.begin(feed.position(), confirmed_at);
         let mut confirms_next = None;
         loop {
             let started = Instant::now();
-            let confirmed_every = self.dispatcher.state.lock().confirmed_every;
+            let confirmed_every = dispatcher.state.lock().confirmed_every;
             let confirms = confirms_next.take().unwrap_or(confirmed_at + confirmed_every <= started);
             if confirms {
                 confirmed_at = started;
-                if !self.dispatcher.state.lock().tidy() {
+                if !dispatcher.state.lock().tidy() {
                     return Ok(());
                 }
             }
-            let keys = &WatchedKeys::Prefix(Vec::new());
+            let changed = replicas.deps().changes.changed();
             let (consistency, within) = match confirms {
                 true => {
                     (Consistency::Linearizable, self.requests.router.with_round_trips(WATCH_CONFIRMED_WITHIN))
                 }
                 false => (Consistency::Local, REQUEST_TIMEOUT_DEFAULT),
             };
-            let changes = match merger.read(&self.requests, keys, consistency, started + within).await {
-                Ok(Some(changes)) => changes,
+            let page = match feed.read(&self.requests, consistency, started + within).await {
+                Ok(Some(page)) => page,
                 Ok(None) => return Ok(()),
                 // A leaderless group or an undecided transaction must not block the other changes.
                 Err(_) if confirms => {
                     confirms_next = Some(false);
+                    await_newer_metadata(&self.requests).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            let is_quiet = changes.is_empty();
+            let is_quiet = page.changes.is_empty();
+            let has_all = page.end.cursor.groups().all(|group| replicas.get(group).is_some());
             // Only a read that reaches the end of every log proves that no earlier change is missing.
-            confirms_next = (confirms && merger.has_more).then_some(true);
-            let confirmed = (confirms && !merger.has_more).then_some(started);
-            self.dispatcher.fill(changes, &merger.cursor, confirmed);
+            confirms_next = (confirms && page.has_more).then_some(true);
+            let lacks_groups = confirms && feed.lacks_groups();
+            let confirmed = (confirms && !page.has_more && !lacks_groups).then_some(started);
+            dispatcher.fill(page, confirmed);
+            if lacks_groups {
+                await_newer_metadata(&self.requests).await;
+            }
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {
-                let has_all = merger
-                    .cursor
-                    .groups()
-                    .all(|group| self.requests.router.storage.replicas.get(group).is_some());
                 let until_due = confirmed_every.saturating_sub(confirmed_at.elapsed());
                 let wait = if has_all { until_due } else { until_due.min(WATCH_POLL) };
-                let _ = timeout(wait, self.requests.router.storage.replicas.deps().changes.changed()).await;
+                let _ = timeout(wait, changed).await;
             }
             sleep(pause).await;
         }

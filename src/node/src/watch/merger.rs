@@ -3,18 +3,22 @@
 //! Each group's log is ordered, and a key belongs to one group at a time. When slots migrate, the
 //! destination's log records the source's final revision. Later changes of the destination are delayed until
 //! the source's changes have been read up to that revision.
+//!
+//! The list of groups comes from the local metadata, which may be old. Each read therefore checks that the
+//! groups own all slots.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
 use quorate_base::GroupId;
 use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, Result};
+use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{
-    ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, WatchedKeys,
+    ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, SlotOwnership,
+    WatchedKeys,
 };
-use quorate_state::map::{ChangeKind, ChangeRecord, Revision};
+use quorate_state::map::{ChangeKind, ChangeRecord, Revision, SlotSet};
 use tokio::time::Instant;
 
 use super::WatchCursor;
@@ -37,6 +41,8 @@ pub(super) struct ChangeMerger {
     reached: BTreeMap<GroupId, Revision>,
     /// Whether the last read returned a full page, so that it may have stopped before the end of a log.
     pub(super) has_more: bool,
+    /// The slots of each group at the last read.
+    ownership: Vec<SlotOwnership>,
 }
 
 /// A group's changes that have been read but not yet merged.
@@ -49,7 +55,12 @@ struct UnorderedPage {
 
 impl ChangeMerger {
     pub(super) fn new(cursor: WatchCursor) -> Self {
-        Self { cursor, reached: BTreeMap::new(), has_more: false }
+        Self { cursor, reached: BTreeMap::new(), has_more: false, ownership: Vec::new() }
+    }
+
+    /// Returns whether the groups of the last read own all slots.
+    pub(super) fn covers_all_slots(&self) -> bool {
+        SlotOwnership::covers(&self.ownership, &SlotSet::all())
     }
 
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
@@ -60,7 +71,7 @@ impl ChangeMerger {
             follower.cursor.advance_to(group, page.end);
             follower.reached.insert(group, page.revision);
         }
-        Ok(follower)
+        if follower.covers_all_slots() { Ok(follower) } else { Err(unknown_owner()) }
     }
 
     /// Returns the next changes, or `None` if some have been compacted.
@@ -71,13 +82,14 @@ impl ChangeMerger {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<Option<Vec<SourcedChange>>> {
-        let after = |group| Some(self.cursor.position(group));
+        let cursor = self.cursor.clone();
+        let after = |group| Some(cursor.position(group));
         let pages = self.pages(requests, keys, consistency, deadline, after).await?;
         Ok(pages.and_then(|pages| self.merge(pages)))
     }
 
     async fn pages(
-        &self,
+        &mut self,
         requests: &Requests,
         keys: &WatchedKeys,
         consistency: Consistency,
@@ -86,14 +98,23 @@ impl ChangeMerger {
     ) -> Result<Option<BTreeMap<GroupId, UnorderedPage>>> {
         let metadata = requests.router.require_metadata()?;
         let reads = metadata.groups.keys().map(|&group| {
-            let request = ChangesAfter { after: after(group), keys: keys.clone() };
+            let request = ChangesAfter::new(after(group), keys.clone());
             async move {
                 Ok::<_, Error>((group, read_page(requests, group, request, consistency, deadline).await?))
             }
         });
+        let is_from_unknown_group = |positioned: &PositionedChange| {
+            matches!(&positioned.change.kind, ChangeKind::AcquiredSlots(from, ..)
+                if !metadata.groups.contains_key(from) && !metadata.removed_groups.contains(from))
+        };
         let mut pages = BTreeMap::new();
+        self.ownership.clear();
         for (group, page) in try_join_all(reads).await? {
-            let Some(ChangesPage { changes, end, revision }) = page else { return Ok(None) };
+            let Some(ChangesPage { changes, end, revision, ownership }) = page else { return Ok(None) };
+            if changes.iter().any(is_from_unknown_group) {
+                return Err(unknown_owner());
+            }
+            self.ownership.push(*ownership);
             pages.insert(group, UnorderedPage { changes: changes.into(), end, revision, is_done: false });
         }
         Ok(Some(pages))
@@ -111,7 +132,7 @@ impl ChangeMerger {
                 while let Some(next) = page.changes.front() {
                     // Several changes may share a revision, so only the earlier revisions are complete.
                     moves_on |= self.reach(group, next.change.revision.previous());
-                    if let ChangeKind::AcquiredSlots(from, released) = next.change.kind
+                    if let ChangeKind::AcquiredSlots(from, released, _) = next.change.kind
                         && self.reached.get(&from) < Some(&released)
                     {
                         waits_for.push(from);
@@ -147,6 +168,13 @@ impl ChangeMerger {
         }
         is_further
     }
+}
+
+pub(super) fn unknown_owner() -> Error {
+    Error::of_read(
+        ErrorKind::Moving,
+        "a watched slot has migrated, and this node does not know where to; retry",
+    )
 }
 
 /// Reads one page of a group's changes. Returns `None` if some of them have been compacted.
@@ -189,6 +217,10 @@ mod tests {
         ChangeKind::Put(Key::new(0, b"k").unwrap())
     }
 
+    fn acquired(from: GroupId, released: u64) -> ChangeKind {
+        ChangeKind::AcquiredSlots(from, Revision(released), SlotSet::all())
+    }
+
     fn versions(changes: Option<Vec<SourcedChange>>) -> Option<Vec<u64>> {
         changes.map(|changes| changes.iter().map(|changes| changes.change.version).collect())
     }
@@ -196,8 +228,7 @@ mod tests {
     #[test]
     fn source_changes_come_before_destination_changes() {
         let mut merger = ChangeMerger::new(WatchCursor::default());
-        let new_owner =
-            || page(vec![(put(), 1), (ChangeKind::AcquiredSlots(2, Revision(7)), 8), (put(), 8)], 8);
+        let new_owner = || page(vec![(put(), 1), (acquired(2, 7), 8), (put(), 8)], 8);
         let old_owner = page(vec![(put(), 5), (put(), 7)], 9);
         let pages = BTreeMap::from([(1, new_owner()), (2, old_owner)]);
         assert_eq!(versions(merger.clone().merge(pages)), Some(vec![1, 5, 7, 8]));
@@ -209,7 +240,7 @@ mod tests {
 
     #[test]
     fn destination_waits_for_the_rest_of_a_commit_that_spans_pages() {
-        let new_owner = page(vec![(ChangeKind::AcquiredSlots(1, Revision(7)), 8), (put(), 9)], 9);
+        let new_owner = page(vec![(acquired(1, 7), 8), (put(), 9)], 9);
         let pages = BTreeMap::from([(1, page(vec![(put(), 7)], 6)), (2, new_owner)]);
         assert_eq!(versions(ChangeMerger::new(WatchCursor::default()).merge(pages)), Some(vec![7]));
     }
@@ -225,20 +256,29 @@ mod tests {
     }
 
     #[test]
+    fn released_slots_are_covered_only_while_their_destination_has_not_acquired_them() {
+        let id = quorate_state::command::TxnId(1);
+        let mut merger = ChangeMerger::new(WatchCursor::default());
+        let source = SlotOwnership { released: vec![(id, SlotSet::all())], ..SlotOwnership::default() };
+        merger.ownership = vec![source, SlotOwnership::default()];
+        assert!(!merger.covers_all_slots());
+        merger.ownership[1].incoming = Some(id);
+        assert!(merger.covers_all_slots());
+    }
+
+    #[test]
     fn mutual_slot_migrations_do_not_deadlock() {
         let mut merger = ChangeMerger::new(WatchCursor::default());
-        let one = page(vec![(put(), 3), (ChangeKind::AcquiredSlots(2, Revision(5)), 6), (put(), 6)], 6);
-        let two = page(vec![(put(), 5), (ChangeKind::AcquiredSlots(1, Revision(3)), 6), (put(), 8)], 8);
+        let one = page(vec![(put(), 3), (acquired(2, 5), 6), (put(), 6)], 6);
+        let two = page(vec![(put(), 5), (acquired(1, 3), 6), (put(), 8)], 8);
         let changes = merger.merge([(1, one), (2, two)].into());
         assert_eq!(versions(changes), Some(vec![3, 5, 8, 6]));
     }
 
     #[test]
     fn unread_changes_of_a_removed_group_are_reported_missing() {
-        let took = || page(vec![(ChangeKind::AcquiredSlots(2, Revision(7)), 8), (put(), 8)], 8);
-        let both = || {
-            BTreeMap::from([(1, took()), (3, page(vec![(ChangeKind::AcquiredSlots(1, Revision(8)), 9)], 9))])
-        };
+        let took = || page(vec![(acquired(2, 7), 8), (put(), 8)], 8);
+        let both = || BTreeMap::from([(1, took()), (3, page(vec![(acquired(1, 8), 9)], 9))]);
         let mut merger = ChangeMerger::new(WatchCursor::default());
         assert_eq!(
             merger.clone().merge(both()),

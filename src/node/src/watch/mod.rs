@@ -1,12 +1,15 @@
 //! Watches: delivers each change exactly once, in order per key, even when a watcher resumes on another node.
 //!
 //! - Each replica buffers its recent changes.
-//! - Each node runs one dispatcher, which follows those buffers for all its watchers.
+//! - Each node runs dispatchers, which follow those buffers: one for all groups, and one for each group in
+//!   which single keys are watched.
 //! - Each watcher first reads the changes that it missed, and then consumes the inbox that the dispatcher
 //!   fills.
 
 mod cursor;
 mod dispatcher;
+mod feed;
+mod key_history;
 pub mod keyspace_events;
 mod merger;
 
@@ -16,8 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use cursor::WatchCursor;
-use dispatcher::WatchDispatcher;
-use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Inbox};
+use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Dispatchers, Inbox, WatchDispatcher};
+use feed::FeedScope;
+use key_history::KeyHistory;
 use merger::{ChangeMerger, SourcedChange, read_page};
 use quorate_base::GroupId;
 use quorate_base::chunk_size::chunk_bytes;
@@ -25,8 +29,8 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_group::limits::CHANGES_PAGE_MAX;
-use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
-use quorate_state::map::{ChangeKind, ChangeRecord, Entry, ValuePart};
+use quorate_group::{ChangesAfter, PositionedChange, SlotOwnership, WatchedKeys};
+use quorate_state::map::{ChangeKind, ChangeRecord, Entry, Revision, ValuePart};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
@@ -89,6 +93,8 @@ pub struct GroupChanges {
     pub changes: Vec<DeliveredChange>,
     /// Whether the page reaches the end of the group's log.
     pub is_last: bool,
+    /// The slots of the group.
+    pub ownership: SlotOwnership,
 }
 
 impl WatchCursor {
@@ -116,11 +122,13 @@ pub enum WatchEvent {
 /// A watch: a subscription to the changes of a key, a prefix or all namespaces.
 pub struct Watcher {
     requests: Arc<Requests>,
-    dispatcher: Arc<WatchDispatcher>,
+    dispatchers: Arc<Dispatchers>,
     keys: WatchedKeys,
     watch: WatchSpec,
     /// The position of the last delivered event. `None` before the watch has started.
     cursor: Option<WatchCursor>,
+    /// For a single key, the last group that the watcher followed, and the revision that it reached there.
+    reached: Option<(GroupId, Revision)>,
     phase: WatchPhase,
     /// Change batches whose values must still be read, and how many changes of the first are done.
     waiting: (VecDeque<Arc<ChangeBatch>>, usize),
@@ -140,20 +148,39 @@ pub struct Watcher {
 enum WatchPhase {
     New,
     /// The watcher reads past changes up to this cursor, where its queue of live changes starts.
-    CatchingUp(Arc<Inbox>, WatchCursor, ChangeMerger),
-    Live(Arc<Inbox>),
+    CatchingUp(Subscription, WatchCursor, History),
+    Live(Subscription),
+}
+
+/// A watcher's inbox, and the dispatcher that fills it.
+#[derive(Clone)]
+struct Subscription {
+    dispatcher: Arc<WatchDispatcher>,
+    inbox: Arc<Inbox>,
+}
+
+/// The source of the changes that a watcher has missed.
+enum History {
+    AllGroups(ChangeMerger),
+    Key(KeyHistory),
+}
+
+/// Waits briefly after a failure that old metadata can cause: a group that does not respond, or a slot that
+/// none of the known groups owns.
+async fn await_newer_metadata(requests: &Requests) {
+    requests.router.await_table().await;
 }
 
 /// The watches of one node.
 #[derive(Clone)]
 pub struct Watches {
     requests: Arc<Requests>,
-    dispatcher: Arc<WatchDispatcher>,
+    dispatchers: Arc<Dispatchers>,
 }
 
 impl Watches {
     pub(crate) fn new(requests: Arc<Requests>) -> Self {
-        Self { requests, dispatcher: Arc::default() }
+        Self { requests, dispatchers: Arc::default() }
     }
 
     /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that
@@ -167,7 +194,7 @@ impl Watches {
     ) -> Option<GroupChanges> {
         let after = Some(cursor.position(group));
         let keys = WatchedKeys::Prefix(Vec::new());
-        let request = ChangesAfter { after, keys };
+        let request = ChangesAfter::new(after, keys);
         let page =
             read_page(&self.requests, group, request, Consistency::Linearizable, deadline).await.ok()??;
         let sourced = page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange {
@@ -178,7 +205,11 @@ impl Watches {
         let batch = Arc::new(ChangeBatch { changes: sourced.collect(), text: OnceLock::new() });
         let delivered = |index| DeliveredChange::without_entry(&batch, index);
         let count = batch.changes.len();
-        Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
+        Some(GroupChanges {
+            changes: (0..count).map(delivered).collect(),
+            is_last: count < CHANGES_PAGE_MAX,
+            ownership: *page.ownership,
+        })
     }
 
     /// Starts watching keys, either from now or from a cursor obtained on any node.
@@ -195,10 +226,11 @@ impl Watches {
         let next_progress = Instant::now() + watch.progress_every;
         Watcher {
             requests: self.requests.clone(),
-            dispatcher: self.dispatcher.clone(),
+            dispatchers: self.dispatchers.clone(),
             keys,
             watch,
             cursor,
+            reached: None,
             phase: WatchPhase::New,
             waiting: (VecDeque::new(), 0),
             ready: VecDeque::new(),
@@ -219,7 +251,7 @@ impl Watcher {
 
     /// Waits until the watch is registered, so that no later change is missed.
     pub async fn begin(&mut self) {
-        if matches!(self.phase, WatchPhase::New) {
+        while matches!(self.phase, WatchPhase::New) {
             self.join().await;
         }
     }
@@ -370,69 +402,106 @@ impl Watcher {
     }
 
     async fn advance(&mut self) {
-        match &mut self.phase {
+        match &self.phase {
             WatchPhase::New => self.join().await,
-            WatchPhase::CatchingUp(inbox, start, merger) => {
-                if let Some(metadata) = self.requests.router.metadata() {
-                    // A removed group cannot be read. If its changes are needed, the log of the group that
-                    // took its slots reveals that.
-                    start.retain(|group| metadata.groups.contains_key(&group));
-                }
-                if !merger.cursor.is_before(start) {
-                    self.phase = WatchPhase::Live(inbox.clone());
-                    return;
-                }
-                let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-                match merger.read(&self.requests, &self.keys, Consistency::Linearizable, deadline).await {
-                    Ok(Some(changes)) => {
-                        self.waiting.0.push_back(Arc::new(ChangeBatch { changes, text: OnceLock::new() }));
-                        self.next_cursor = Some(merger.cursor.clone());
-                    }
-                    Ok(None) => {
-                        // This node may lag behind the cursor in other groups, whose changes must not be
-                        // repeated.
-                        let cursor = self.cursor.get_or_insert_default();
-                        cursor.retain(|group| start.groups().any(|known| known == group));
-                        cursor.advance_all(start);
-                        self.has_missed = true;
-                        self.phase = WatchPhase::Live(inbox.clone());
-                    }
-                    Err(_) => sleep(ROUTE_PAUSE).await,
-                }
-            }
-            WatchPhase::Live(inbox) => {
+            WatchPhase::CatchingUp(..) => self.catch_up().await,
+            WatchPhase::Live(Subscription { dispatcher, inbox }) => {
                 let is_progress = tokio::select! {
                     () = inbox.filled() => false,
                     () = sleep_until(self.next_progress) => true,
                 };
-                let (changes, reached) = match is_progress || !self.is_in_step {
-                    true => self.dispatcher.take(inbox),
-                    false => (inbox.take(), None),
-                };
-                let Some(changes) = changes else {
+                let delivery =
+                    if is_progress || !self.is_in_step { dispatcher.take(inbox) } else { inbox.take() };
+                self.waiting.0.extend(delivery.batches);
+                if let Some(end) = delivery.end {
+                    self.next_cursor = Some(end.cursor);
+                    self.reached = end.reached;
+                }
+                if delivery.is_closed {
                     self.phase = WatchPhase::New;
                     self.is_in_step = false;
-                    return;
-                };
-                self.waiting.0.extend(changes);
-                let (cursor, confirmed) = reached.unzip();
-                self.next_cursor = cursor;
-                if is_progress {
+                } else if is_progress {
                     self.next_progress = Instant::now() + self.watch.progress_every;
-                    self.progress = confirmed;
+                    self.progress = delivery.confirmed;
                 }
             }
         }
     }
 
-    async fn join(&mut self) {
-        let (inbox, start) = self.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
-        let cursor = self.cursor.get_or_insert_with(|| start.clone());
-        if !cursor.is_same_cluster(&start) {
-            (*cursor, self.has_missed) = (start, true);
-            self.phase = WatchPhase::Live(inbox);
+    /// Reads the next changes that precede the inbox, or turns to the inbox if there are none.
+    async fn catch_up(&mut self) {
+        let WatchPhase::CatchingUp(subscription, start, history) = &mut self.phase else { return };
+        let requests = &self.requests;
+        let cursor = self.cursor.get_or_insert_default();
+        if matches!(history, History::AllGroups(_)) {
+            // A removed group cannot be read. If its changes are needed, the log of the group that took its
+            // slots reveals that.
+            start.retain(|group| !requests.router.is_removed(group));
+        }
+        if !cursor.is_before(start) {
+            if matches!(history, History::Key(_)) {
+                // The positions in the key's earlier groups are no longer needed.
+                cursor.retain(|group| start.groups().any(|owner| owner == group));
+            }
+            self.phase = WatchPhase::Live(subscription.clone());
             return;
         }
-        self.phase = WatchPhase::CatchingUp(inbox, start, ChangeMerger::new(cursor.clone()));
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let mut next = cursor.clone();
+        let read = match history {
+            History::AllGroups(merger) => {
+                let read = merger.read(requests, &self.keys, Consistency::Linearizable, deadline).await;
+                next.advance_all(&merger.cursor);
+                read
+            }
+            History::Key(history) => history.read(requests, &mut next, deadline).await,
+        };
+        match read {
+            Ok(Some(changes)) => {
+                self.waiting.0.push_back(Arc::new(ChangeBatch { changes, text: OnceLock::new() }));
+                self.next_cursor = Some(next);
+            }
+            Ok(None) => {
+                // This node may lag behind the cursor in other groups, whose changes must not be repeated.
+                cursor.retain(|group| !requests.router.is_removed(group));
+                cursor.advance_all(start);
+                self.has_missed = true;
+            }
+            Err(_) => await_newer_metadata(requests).await,
+        }
+    }
+
+    /// Makes one attempt to get an inbox.
+    async fn join(&mut self) {
+        if self.try_join().await.is_none() {
+            await_newer_metadata(&self.requests).await;
+        }
+    }
+
+    async fn try_join(&mut self) -> Option<()> {
+        let scope = match self.keys.slot() {
+            Some(slot) => FeedScope::Group(self.requests.router.group_of(slot).ok()?),
+            None => FeedScope::AllGroups,
+        };
+        let dispatcher = self.dispatchers.of(scope);
+        let (inbox, mut start) = dispatcher.join(self.keys.clone(), self.watch.progress_every).await?;
+        let mut key_history = None;
+        if let FeedScope::Group(owner) = scope {
+            // The slot table is only a hint. If the key leaves after this check, the inbox is closed.
+            let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+            let history =
+                KeyHistory::until_now(&self.requests, self.keys.clone(), owner, self.reached, deadline);
+            let history = history.await.ok()?;
+            start.advance_to(owner, history.end);
+            key_history = Some(History::Key(history));
+        }
+        let cursor = self.cursor.get_or_insert_with(|| start.clone());
+        if !cursor.is_same_cluster(&start) {
+            cursor.clone_from(&start);
+            self.has_missed = true;
+        }
+        let history = key_history.unwrap_or_else(|| History::AllGroups(ChangeMerger::new(cursor.clone())));
+        self.phase = WatchPhase::CatchingUp(Subscription { dispatcher, inbox }, start, history);
+        Some(())
     }
 }

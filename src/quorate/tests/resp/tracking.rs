@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_base::key::Key;
 use tokio::time::timeout;
 
 use crate::support::{Cluster, Redis, eventually, request};
@@ -170,4 +171,22 @@ async fn optout_tracks_every_read_of_a_pipeline() {
     invalidations_before_reply(&mut redis, &["client caching no", "get a", "get b", "get c"]).await;
     let received = invalidations_before_reply(&mut redis, &["set a 1", "set c 1"]).await;
     assert_eq!(received, ["push [\"invalidate\", [\"c\"]]"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_of_a_node_that_misses_a_group_does_not_keep_a_stale_key() {
+    let cluster = Cluster::single_with(|config| {
+        config.groups = 2;
+        config.tracking_timeout = 2_000;
+    })
+    .await;
+    let node = &cluster.servers[0].node;
+    let mut reader = tracking(&cluster, 0, "").await;
+    assert_eq!(reader.call("get a").await, "nil");
+    let mut older = (*node.requests().router.metadata().unwrap()).clone();
+    older.groups.remove(&node.group_of(&Key::new(0, b"a").unwrap()).unwrap());
+    node.requests().router.replace_metadata(&older);
+    assert_eq!(Redis::connect(cluster.servers[0].resp).await.call("set a 1").await, "+OK");
+    let message = timeout(TIMEOUT, reader.try_read_reply()).await.expect("an invalidation or a disconnect");
+    assert!(message.as_ref().is_none_or(|message| message.contains("invalidate")), "{message:?}");
 }

@@ -5,7 +5,6 @@
 //! that key's group.
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
 use quorate_cluster::ClusterNode;
 use tokio::time::Instant;
 
@@ -23,10 +22,9 @@ pub(super) async fn write_invalidations(
 ) {
     let Some(tracking) = &mut session.tracking else { return };
     let is_redirected = tracking.redirect.is_some();
-    if let Some(groups) = tracking.written_groups(node) {
+    if let Some(written) = tracking.written_slots(node) {
         let deadline = Instant::now() + shared.tracker.timeout;
-        let fetched = groups.into_iter().map(|group| shared.tracker.catch_up(node, group, deadline));
-        let is_complete = join_all(fetched).await.into_iter().all(|is_complete| is_complete);
+        let is_complete = shared.tracker.catch_up(node, &written, deadline).await;
         let replies_end = out.len();
         session.write_queued_messages(&shared.broker, out);
         if !is_complete {

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use as_of::AsOf;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_auth::{KeyAccess, Selector};
 use quorate_base::key::NamespaceId;
@@ -30,7 +31,7 @@ use quorate_base::slot::slot_of;
 use quorate_base::{GroupId, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::client_memory::ClientMemory;
-use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_node::{DeliveredChange, SlotOwnership, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::map::{ChangeKind, ChangeRecord, SlotSet};
 use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
@@ -49,6 +50,13 @@ pub(crate) enum TrackedAccess {
     Read,
     /// The client writes the key and wants no invalidation for that (`NOLOOP`).
     SilentWrite,
+}
+
+/// The slots in which a client may have changed cached keys, and their probable groups.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenSlots {
+    slots: SlotSet,
+    groups: BTreeSet<GroupId>,
 }
 
 /// A client that tracks keys.
@@ -222,28 +230,45 @@ impl Tracker {
         key.len() <= KEY_BYTES_MAX && (has_prefix || state.keys.get(key, client_id).is_some())
     }
 
-    /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that
-    /// failed.
-    pub(crate) async fn catch_up(&self, node: &ClusterNode, group: GroupId, deadline: Instant) -> bool {
+    /// Queues the invalidations for every write to these slots that has been acknowledged so far. Returns
+    /// `false` if that failed, or if the groups, which come from the slot table, do not own the slots.
+    pub(crate) async fn catch_up(
+        &self,
+        node: &ClusterNode,
+        written: &WrittenSlots,
+        deadline: Instant,
+    ) -> bool {
+        let fetched = written.groups.iter().map(|&group| self.catch_up_with(node, group, deadline));
+        let ownership: Option<Vec<_>> = join_all(fetched).await.into_iter().collect();
+        ownership.is_some_and(|ownership| SlotOwnership::covers(&ownership, &written.slots))
+    }
+
+    /// Queues the invalidations for every write that a group has acknowledged so far, and returns its slots.
+    async fn catch_up_with(
+        &self,
+        node: &ClusterNode,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Option<SlotOwnership> {
         let mut groups = vec![group];
+        let mut ownership = None;
         while let Some(group) = groups.pop() {
             let cursor = self.state.lock().cursor.clone();
-            let Some(page) = node.watches().changes_after(group, &cursor, deadline).await else {
-                return false;
-            };
+            let page = node.watches().changes_after(group, &cursor, deadline).await?;
+            ownership.get_or_insert(page.ownership);
             for delivered in &page.changes {
                 // The write may have been applied before its slot migrated.
-                if let ChangeKind::AcquiredSlots(from, _) = delivered.change().kind {
+                if let ChangeKind::AcquiredSlots(from, ..) = delivered.change().kind {
                     groups.push(from);
                 }
             }
             self.state.lock().process(page.changes);
             groups.extend((!page.is_last).then_some(group));
             if !groups.is_empty() && Instant::now() >= deadline {
-                return false;
+                return None;
             }
         }
-        true
+        ownership
     }
 
     pub(crate) fn keys_max(&self) -> usize {

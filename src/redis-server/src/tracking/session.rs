@@ -1,10 +1,9 @@
 //! The client-side caching state of one connection (`CLIENT TRACKING`), and its invalidation messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cluster::ClusterNode;
 use quorate_commands::commands::spec::Property;
@@ -13,8 +12,9 @@ use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
 use quorate_node::ReadOk;
 use quorate_state::command::Reply;
+use quorate_state::map::SlotSet;
 
-use super::{AsOf, TrackedAccess, Tracker};
+use super::{AsOf, TrackedAccess, Tracker, WrittenSlots};
 use crate::client_registry::RespClient;
 use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind, ServerCommand};
@@ -162,13 +162,19 @@ impl Tracking {
         }
     }
 
-    /// Returns the groups in which the run may have changed cached keys, or `None` if it has no writes to
+    /// Returns the slots in which the run may have changed cached keys, or `None` if it has no writes to
     /// report.
-    pub(crate) fn written_groups(&mut self, node: &ClusterNode) -> Option<BTreeSet<GroupId>> {
+    pub(crate) fn written_slots(&mut self, node: &ClusterNode) -> Option<WrittenSlots> {
         match std::mem::take(&mut self.written) {
             WrittenKeys::None => None,
-            WrittenKeys::Some(keys) => Some(keys.iter().filter_map(|key| node.group_of(key).ok()).collect()),
-            WrittenKeys::Any => Some(node.data_groups().into_iter().collect()),
+            WrittenKeys::Some(keys) if keys.is_empty() => Some(WrittenSlots::default()),
+            WrittenKeys::Some(keys) => Some(WrittenSlots {
+                slots: keys.iter().map(Key::slot).collect(),
+                groups: keys.iter().filter_map(|key| node.group_of(key).ok()).collect(),
+            }),
+            WrittenKeys::Any => {
+                Some(WrittenSlots { slots: SlotSet::all(), groups: node.data_groups().into_iter().collect() })
+            }
         }
     }
 

@@ -191,7 +191,8 @@ impl IncomingMigration {
         keyspace.discard(&copied.without(slots));
         txns.record_acquisition(*id, *from, keyspace);
         let all = keyspace.owned().union(slots);
-        keyspace.record_bulk_change(ChangeKind::AcquiredSlots(*from, Revision(*version)), newest);
+        keyspace
+            .record_bulk_change(ChangeKind::AcquiredSlots(*from, Revision(*version), slots.clone()), newest);
         Ok(keyspace.set_owned(all))
     }
 

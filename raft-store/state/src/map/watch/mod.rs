@@ -88,9 +88,9 @@ pub enum ChangeKind {
     /// The matching keys in these slots were invalidated. Each is also reported as deleted when it is later
     /// removed from memory.
     Invalidated(Invalidation, SlotSet),
-    /// Slots migrated here from this group. Their earlier changes are in that group's feed, up to this
+    /// These slots migrated here from this group. Their earlier changes are in that group's feed, up to this
     /// revision.
-    AcquiredSlots(GroupId, Revision),
+    AcquiredSlots(GroupId, Revision, SlotSet),
 }
 
 /// The reason why a key was removed.
@@ -146,7 +146,7 @@ mod tests {
                 ChangeKind::Put(_) => "put".to_owned(),
                 ChangeKind::Removed(_, cause) => format!("{cause:?}").to_lowercase(),
                 ChangeKind::Flushed(namespace, _) => format!("flush {namespace:?}"),
-                ChangeKind::AcquiredSlots(from, _) => format!("took from {from}"),
+                ChangeKind::AcquiredSlots(from, ..) => format!("took from {from}"),
                 ChangeKind::Invalidated(..) => unreachable!("nothing is invalidated here"),
             };
             format!("{kind} {} v{}", key.unwrap_or_default(), change.version)
