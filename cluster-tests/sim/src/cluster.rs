@@ -219,7 +219,8 @@ impl Cluster {
         }
     }
 
-    /// Runs the eviction, namespace, relaxed-durability and read-through workloads against the reachable nodes.
+    /// Runs the eviction, namespace, relaxed-durability and read-through workloads against the reachable
+    /// nodes.
     fn run_side_workloads(&mut self) {
         if self.clients_active {
             let reached =

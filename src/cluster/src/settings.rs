@@ -166,8 +166,8 @@ impl Settings {
         Ok(ValidatedChanges(validated))
     }
 
-    /// Makes validated changes atomically, and returns once they are in effect on this node. The settings of the
-    /// namespace `default` are then in effect in every group too.
+    /// Makes validated changes atomically, and returns once they are in effect on this node. The settings of
+    /// the namespace `default` are then in effect in every group too.
     ///
     /// # Errors
     /// If the meta group cannot record the changes or a group lacks them, possibly with an unknown outcome.

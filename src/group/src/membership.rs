@@ -3,8 +3,8 @@
 //! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is
 //! a single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
 //!
-//! That entry takes effect as soon as it is appended, and only the new voters can commit it or a later change.
-//! A majority of them must therefore show first that it stores entries.
+//! That entry takes effect as soon as it is appended, and only the new voters can commit it or a later
+//! change. A majority of them must therefore show first that it stores entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -284,9 +284,9 @@ impl Members {
         Err(self.not_a_member(node, "learner"))
     }
 
-    /// Checks whether a voter can be removed. A majority of the remaining voters must be caught up and store a
-    /// new entry. A majority of the current ones need only respond, which keeps this leader in office. A group
-    /// that a stuck disk has stopped can therefore still remove that voter.
+    /// Checks whether a voter can be removed. A majority of the remaining voters must be caught up and store
+    /// a new entry. A majority of the current ones need only respond, which keeps this leader in office. A
+    /// group that a stuck disk has stopped can therefore still remove that voter.
     ///
     /// # Errors
     ///

@@ -22,7 +22,8 @@ impl ReplicaQuotas {
         Self { leadership, batcher, growth_base: AtomicU64::new(0) }
     }
 
-    /// Sets the group's share of memory, and evicts keys until all quotas are met, even if there are no writes.
+    /// Sets the group's share of memory, and evicts keys until all quotas are met, even if there are no
+    /// writes.
     pub async fn enforce(&self, share: Option<MemoryShare>) {
         let evictor = &self.leadership.applied.evictor;
         evictor.set_share(share, &self.leadership.map.read());

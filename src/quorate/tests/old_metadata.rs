@@ -85,7 +85,7 @@ async fn batch_repeats_only_its_refused_operations_and_keeps_their_order() {
     let cluster = start().await;
     recreate(&cluster, "{}", "{}").await;
     cluster.client(1).put("/v1/namespaces/orders", "{}").await.json(200);
-    let incr = |namespace| json!({ "op": "incr", "ns": namespace, "key": "n", "initial": 0 });
+    let incr = |namespace| json!({ "op": "incr", "ns": namespace, "key": "n", "init": 0 });
     let get = json!({ "op": "get", "key": "n" });
     let operations =
         json!([incr("default"), get, incr("default"), incr("s"), get, incr("orders"), incr("none")]);

@@ -1,8 +1,8 @@
 //! Polls all nodes for the groups that they lead (`docs/design/recovery.md`).
 //!
 //! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this
-//! node can serve anything, and whether another node would do better. Placement learns which nodes respond but
-//! store no entries.
+//! node can serve anything, and whether another node would do better. Placement learns which nodes respond
+//! but store no entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -163,8 +163,8 @@ impl Availability {
         }
     }
 
-    /// Makes the idle groups that this node leads test the nodes that lag in any group. Without a new entry, a
-    /// replica on a stuck disk would stay caught up.
+    /// Makes the idle groups that this node leads test the nodes that lag in any group. Without a new entry,
+    /// a replica on a stuck disk would stay caught up.
     fn probe_lagging_nodes(&self, survey: &Survey) {
         let lasting = survey.lagging.iter().filter(|(_, duration)| **duration >= LAG_PROBED_AFTER);
         let suspects = lasting.map(|(&(_, node), _)| node).collect();

@@ -62,7 +62,8 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
                 let members = admin.view_from_leader(group).await?.summary;
                 metadata.groups.insert(group, members.voters.into_iter().chain(members.learners).collect());
             }
-            // Groups never return to older namespaces, and a new namespace must not get a number that has keys.
+            // Groups never return to older namespaces, and a new namespace must not get a number that has
+            // keys.
             for state in states.values() {
                 metadata.recover_namespaces(&state.namespaces).map_err(Error::internal)?;
             }

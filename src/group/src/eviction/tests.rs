@@ -14,7 +14,7 @@ use super::*;
 fn quotas_are_unknown_until_set() {
     let evictor = Evictor::default();
     assert!(!evictor.has_quotas() && !evictor.can_evict());
-    evictor.set_quotas(GroupQuotas::default(), &TtlMap::new());
+    evictor.set_share(Some(MemoryShare::UNLIMITED), &TtlMap::new());
     assert!(evictor.has_quotas(), "even if they equal the default");
 }
 

@@ -503,9 +503,9 @@ impl BatchWorker {
         }
     }
 
-    /// Proposes a table of namespaces, and nothing else until it is applied. The leader's map therefore always
-    /// has the namespaces under which the next entry will be applied, so only the leader has to check batches
-    /// against them, and it never evicts by a quota that an earlier entry removes.
+    /// Proposes a table of namespaces, and nothing else until it is applied. The leader's map therefore
+    /// always has the namespaces under which the next entry will be applied, so only the leader has to check
+    /// batches against them, and it never evicts by a quota that an earlier entry removes.
     async fn set_namespaces(&self, leader: LeaderId, proposal: Proposal) {
         self.on_dequeued(&proposal);
         let own_epoch = self.leadership.map.read().namespaces().epochs.latest();

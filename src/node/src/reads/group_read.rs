@@ -56,8 +56,8 @@ impl Reader {
     ///
     /// # Errors
     /// `no-leader` if no replica serves the read before the deadline, `moving` if the group was removed,
-    /// `unknown-namespace` if a namespace was deleted, or a replica's refusal, such as `queue-full`. The error
-    /// has no outcome.
+    /// `unknown-namespace` if a namespace was deleted, or a replica's refusal, such as `queue-full`. The
+    /// error has no outcome.
     pub async fn read_group(&self, read: GroupRead<impl ToRead>, deadline: Instant) -> Result<GroupResponse> {
         loop {
             let own = self.own_epochs(&read.query).map_err(Error::without_outcome)?;

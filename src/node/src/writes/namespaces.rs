@@ -23,8 +23,8 @@ pub(super) fn mismatch_of(replies: &Replies) -> Option<(NamespaceId, u64)> {
 }
 
 impl Writer {
-    /// Gives a request the epochs of its namespaces, and raises its replication mode to theirs. Both come from
-    /// one version of the metadata, so a group that accepts the epochs has the same modes.
+    /// Gives a request the epochs of its namespaces, and raises its replication mode to theirs. Both come
+    /// from one version of the metadata, so a group that accepts the epochs has the same modes.
     pub(super) fn apply_namespaces(&self, request: &mut Batch) -> Result<()> {
         if request.namespaces.as_slice().is_empty() {
             request.replication = ReplicationMode::Sync;

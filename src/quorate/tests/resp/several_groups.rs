@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use quorate_base::key::Key;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_cluster::{ClusterNode, GroupChange};
+use quorate_common::api_types::OperationState;
 use quorate_group::{Batch, Group};
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
 use quorate_state::command::{
@@ -247,7 +248,8 @@ async fn group_with_one_voter_has_no_followers_at_any_node() {
     }
     let node = &cluster.servers[0].node;
     let added = node.membership().change_group(1, GroupChange::AddLearner(2)).await.unwrap();
-    cluster.client(0).get(&format!("/v1/operations/{}?wait=30s", added.id)).await.json(200);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    assert_eq!(node.operations().wait(&added.id, deadline).await.unwrap().state, OperationState::Done);
     for server in cluster.servers.iter().rev() {
         // The key `b` belongs to group 1, and `a` to a group with three voters.
         for (key, followers) in [("b", 0), ("a", 1)] {
