@@ -137,6 +137,7 @@ pub(super) const PROFILES: [Profile; 26] = [
     Profile::Outages,
     Profile::Redis,
     Profile::CoordinatorCrash,
+    Profile::Namespaces,
     Profile::StuckVoter,
 ];
 
