@@ -74,6 +74,9 @@ pub trait ApplyObserver: Send + Sync {
     /// [`ApplyObserver::applied`] follows.
     fn restored(&self, map: &TtlMap);
 
+    /// Called for an entry that changes the membership, before [`Self::applied`].
+    fn on_membership(&self, _log_id: &LogId) {}
+
     /// Returns whether [`Self::on_key_events`] should be called.
     fn wants_events(&self) -> bool {
         false
@@ -220,6 +223,7 @@ impl GroupStateMachine {
             Payload::Blank => {}
             Payload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(log_id), membership);
+                self.observer.on_membership(&log_id);
             }
         }
         let map = self.map.read();

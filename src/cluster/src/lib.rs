@@ -12,6 +12,7 @@ mod admin;
 mod admin_requests;
 mod backup;
 pub mod backup_repository;
+mod changes;
 mod cluster_node;
 mod configured;
 mod control_plane;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::changes::Changes;
 use crate::health::status::Status;
 use crate::limits::{
     SENTINEL_CHECK_INTERVAL, SENTINEL_IMPAIRED_MAX, SENTINEL_POLL, SENTINEL_SWITCH_WAIT,
@@ -191,8 +192,7 @@ impl Sentinel {
 
     /// Background task that replaces the master when necessary. It sends nothing while the master is healthy.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut metadata = self.metadata.subscribe();
-        let mut health = self.storage.transport.watch_health();
+        let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut ready_at = Instant::now();
         loop {
             let meta = self.storage.replicas.get(META_GROUP);
@@ -210,17 +210,11 @@ impl Sentinel {
             {
                 tracing::debug!(%error, "failed to replace the Sentinel master; will retry");
             }
-            let leader_changed = async {
-                match &meta {
-                    Some(meta) => meta.status().await_other_leader(leader).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                _ = metadata.changed() => {}
-                _ = health.changed() => {}
-                () = leader_changed => {}
-                () = sleep(SENTINEL_CHECK_INTERVAL) => {}
+            if is_master || leader == Some(self.storage.id) {
+                changes.within(SENTINEL_CHECK_INTERVAL).await;
+            } else {
+                changes.next().await;
+                ready_at = Instant::now();
             }
         }
     }

@@ -145,6 +145,7 @@ impl ClusterNode {
             plan,
             copy_gate: Arc::new(CopyGate::new(plan.heap_bytes_max)),
             appends: Arc::new(AppendTimes::new(&plan)),
+            roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::new(KeyEventFeed::new(&plan)),
             key_stats: Arc::default(),
             changes: Arc::new(ChangeNotifier::new(&plan)),

@@ -48,6 +48,10 @@ pub(crate) struct AppliedState {
     /// The newest version that the snapshot is known to cover.
     snapshot_version: AtomicU64,
     has_locked_keys: AtomicBool,
+    /// The last applied entry that began a leadership or changed the membership.
+    pub(crate) role_entry: Mutex<Option<LogId>>,
+    /// Wakes the task that publishes such changes.
+    pub(crate) role_changed: Notify,
     /// Wakes the ticker when the earliest deadline moves earlier.
     pub(crate) deadline_closer: Notify,
     /// Wakes the task that waits for a change of the map's content.
@@ -74,6 +78,8 @@ impl AppliedState {
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
             has_locked_keys: AtomicBool::new(false),
+            role_entry: Mutex::new(None),
+            role_changed: Notify::new(),
             deadline_closer: Notify::new(),
             content_changed: Notify::new(),
         })
@@ -112,6 +118,11 @@ impl AppliedState {
         log_id.leader_id.node_id == self.node
     }
 
+    fn record_role_change(&self, log_id: &LogId) {
+        *self.role_entry.lock() = Some(*log_id);
+        self.role_changed.notify_one();
+    }
+
     fn update_deadline(&self, map: &TtlMap) {
         let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
         if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
@@ -134,6 +145,13 @@ impl ApplyObserver for AppliedState {
         self.blocked_keys.on_applied();
         self.update_deadline(map);
         self.content_changed.notify_one();
+        if self.role_entry.lock().is_none_or(|entry| entry.leader_id != log_id.leader_id) {
+            self.record_role_change(log_id);
+        }
+    }
+
+    fn on_membership(&self, log_id: &LogId) {
+        self.record_role_change(log_id);
     }
 
     fn wants_events(&self) -> bool {
@@ -190,6 +208,8 @@ impl ApplyObserver for AppliedState {
 
     fn restored(&self, map: &TtlMap) {
         self.next_index.store(0, Ordering::Relaxed);
+        // The snapshot may have another membership.
+        *self.role_entry.lock() = None;
         self.version.store(map.version(), Ordering::Release);
         self.record_snapshot(map.version());
         self.evictor.check_quotas(map);

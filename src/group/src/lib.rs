@@ -46,6 +46,7 @@ mod propose;
 mod quotas;
 mod read;
 mod replication;
+mod roles;
 #[cfg(feature = "simulation")]
 pub mod simulation_probe;
 mod snapshot;
@@ -145,6 +146,8 @@ pub struct GroupDeps {
     pub key_stats: Arc<KeyStats>,
     /// State shared by the change buffers of all groups.
     pub changes: Arc<ChangeNotifier>,
+    /// Signals that the vote, the role or the membership of a replica has changed.
+    pub roles: tokio::sync::watch::Sender<()>,
     /// The repairs that an operator recorded while the node was stopped.
     pub manual_repairs: Arc<ManualRepairs>,
 }

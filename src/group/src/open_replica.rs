@@ -33,7 +33,7 @@ use crate::snapshot::receive::{Destination, SnapshotReceiver};
 use crate::snapshot::repair;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
 use crate::status::ReplicaStatus;
-use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, ticker};
+use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, roles, ticker};
 
 impl Group {
     /// Recovers a replica from its log and snapshot, or creates an empty one, and starts it.
@@ -151,7 +151,7 @@ impl Group {
         let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
         let batcher =
             Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
-        let tick = ticker::tick(leadership.clone(), batcher.clone());
+        let tick = ticker::tick(leadership.clone(), batcher.clone(), deps.roles.subscribe());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
         let status = Arc::new(ReplicaStatus {
             id,
@@ -163,6 +163,8 @@ impl Group {
             catch_ups: CatchUps::new(outgoing.clone(), batcher.throttle.clone()),
             keys_to_remove: keys_to_remove.clone(),
         });
+        let roles = roles::publish(status.clone(), deps.roles.clone());
+        tasks.push(task::spawn(monitor.essential("role changes", roles)).abort_handle());
         let latches = Arc::new(ReplicaLatches::new(leadership.clone(), batcher.clone()));
         let leader_lease = LeaderLease::new(deps.lease(), demand);
         let reads = Arc::new(Reads::new(
@@ -235,6 +237,8 @@ pub fn settings(heartbeat: u64, election_min: u64, election_max: u64) -> openraf
         // A leader that openraft restores after a restart could serve old state, because the state machine is
         // in memory and no commit index is saved.
         enable_leader_restore: Some(false),
+        // The module `roles` does this without waking for each message.
+        removed_leader_step_down: openraft::StepDownPolicy::Never,
         enable_pre_vote: Some(true),
         // A follower that lost power may come back with fewer entries than it acknowledged.
         allow_log_reversion: Some(true),

@@ -72,6 +72,7 @@ impl ReplicaStatus {
     }
 
     /// Waits until this replica knows a leader other than `other`. Never returns if the group has stopped.
+    /// It wakes for every Raft message, so it suits only short waits.
     pub async fn await_other_leader(&self, other: Option<NodeId>) {
         // Use the same metrics as `last_leader`: openraft's other metrics still name a leader whose core has
         // failed.
@@ -84,16 +85,6 @@ impl ReplicaStatus {
             if raft_state.changed().await.is_err() {
                 return std::future::pending().await;
             }
-        }
-    }
-
-    /// Waits until the vote, the role or the membership of this replica changes. Never returns if the group
-    /// has stopped.
-    pub async fn role_changed(&self) {
-        let mut role = self.leadership.raft.server_metrics();
-        drop(role.borrow_and_update());
-        if role.changed().await.is_err() {
-            std::future::pending().await
         }
     }
 

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::leadership::Leadership;
@@ -16,10 +16,9 @@ use crate::limits::{TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
 use crate::propose::{Batch, Batcher};
 
 /// Proposes ticks, which expire keys, while this replica leads and any key has a TTL. Never returns.
-pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
+pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: watch::Receiver<()>) {
     let applied = leadership.applied.clone();
     let mut earliest = Instant::now();
-    let mut roles = leadership.raft.server_metrics();
     loop {
         let Some(deadline) = applied.deadline() else {
             applied.deadline_closer.notified().await;
@@ -30,8 +29,6 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
             if roles.changed().await.is_err() {
                 return std::future::pending().await;
             }
-            // openraft publishes the role before the metrics from which `established` reads it.
-            tokio::time::sleep(TICK_RETRY).await;
             continue;
         }
         let due_in = Duration::from_millis(deadline.saturating_sub(applied.clock.now_ms()));

@@ -9,8 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::{GroupId, NodeId};
@@ -28,6 +26,7 @@ use tokio::time::sleep;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::changes::Changes;
 use crate::health::status::Status;
 use crate::limits::{EVENTS_INTERVAL, EVENTS_KEPT_MAX, VERDICT_INTERVAL, VIEW_TIMEOUT};
 
@@ -110,17 +109,10 @@ impl Events {
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut changed = self.metadata.subscribe();
+        let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut before: Option<Facts> = None;
         loop {
-            let replicas = self.storage.replicas.all();
-            let mut roles: FuturesUnordered<_> =
-                replicas.iter().map(|group| group.status().role_changed()).collect();
-            tokio::select! {
-                _ = changed.changed() => {}
-                Some(()) = roles.next() => {}
-                () = sleep(EVENTS_INTERVAL) => {}
-            }
+            changes.within(EVENTS_INTERVAL).await;
             let Some(metadata) = self.metadata.get() else { continue };
             let mut now = self.facts(&metadata);
             let is_first = before.is_none();

@@ -310,6 +310,7 @@ impl Replica {
             raft,
             snapshot_throttle: throttle,
             appends,
+            roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
             plan: Default::default(),

@@ -50,6 +50,7 @@ impl Disk {
             raft: settings(50, 250, 500).into(),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(u64::MAX)),
             appends: Arc::default(),
+            roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
             plan: Default::default(),
