@@ -42,6 +42,8 @@ pub(crate) struct AppliedState {
     own_first_entry: Mutex<Option<LogId>>,
     /// The index of the entry after the last applied one, or 0 if that is unknown.
     next_index: AtomicU64,
+    /// The group time of the last applied entry, in ms.
+    time_ms: AtomicU64,
     deadline: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
@@ -74,6 +76,7 @@ impl AppliedState {
             map_bytes: AtomicU64::new(0),
             own_first_entry: Mutex::new(None),
             next_index: AtomicU64::new(0),
+            time_ms: AtomicU64::new(0),
             deadline: AtomicU64::new(NO_DEADLINE),
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
@@ -88,6 +91,10 @@ impl AppliedState {
     /// Returns the index of the first entry of this node's leadership `leader`, if it has been applied.
     pub(crate) fn first_index_of(&self, leader: LeaderId) -> Option<u64> {
         self.own_first_entry.lock().filter(|first| first.leader_id == leader).map(|first| first.index)
+    }
+
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.time_ms.load(Ordering::Acquire)
     }
 
     pub(crate) fn deadline(&self) -> Option<u64> {
@@ -124,6 +131,7 @@ impl AppliedState {
     }
 
     fn update_deadline(&self, map: &TtlMap) {
+        self.time_ms.store(map.time_ms(), Ordering::Release);
         let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
         if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
             self.deadline_closer.notify_one();

@@ -140,8 +140,11 @@ pub const DIGESTS_KEPT_MAX: usize = 2;
 pub const APPENDS_QUEUED_MAX: usize = 1024;
 /// How often a new leader checks whether it still leads, while it waits for its first entry to be applied.
 pub const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
-/// Longest pause between two ticks of a group whose keys have TTLs. An expiry is noticed at most this late.
+/// Longest pause between two ticks of a group whose keys have TTLs.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two ticks while keys expire steadily. A key stays in memory at most this long after its
+/// deadline.
+pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest pause between two ticks of a group. It applies while expired keys are left to remove.
 pub const TICK_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Pause after a tick that could not be proposed.

@@ -1,24 +1,23 @@
 //! The ticks that advance group time.
 //!
-//! While the group holds deadlines, its leader proposes a tick when the earliest one is due, and at least
-//! every [`TICK_INTERVAL`]. An applied entry removes a bounded number of due keys. If some are left, the next
-//! tick follows [`TICK_PAUSE_MIN`] after the one before was applied. So `n` expired keys are gone after at
-//! most `n / EXPIRED_REMOVED_PER_ENTRY` ticks. Faster ticks would only delay writes, each of which removes
-//! due keys as well.
+//! Every applied entry removes a bounded number of due keys, so a busy group needs no ticks. Otherwise its
+//! leader removes them in batches, as Redis's `activeExpireCycle` does: a tick follows the last entry after
+//! at least [`EXPIRY_INTERVAL`], and after at most [`TICK_INTERVAL`] while any key has a TTL. If that entry
+//! has left due keys, the pause is only [`TICK_PAUSE_MIN`]. A linearizable read that meets a due key proposes
+//! its own tick.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout};
 
 use crate::leadership::Leadership;
-use crate::limits::{TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
+use crate::limits::{EXPIRY_INTERVAL, TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
 use crate::propose::{Batch, Batcher};
 
 /// Proposes ticks, which expire keys, while this replica leads and any key has a TTL. Never returns.
 pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: watch::Receiver<()>) {
     let applied = leadership.applied.clone();
-    let mut earliest = Instant::now();
     loop {
         let Some(deadline) = applied.deadline() else {
             applied.deadline_closer.notified().await;
@@ -31,14 +30,23 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
             }
             continue;
         }
-        let due_in = Duration::from_millis(deadline.saturating_sub(applied.clock.now_ms()));
-        let due_at = (Instant::now() + due_in.min(TICK_INTERVAL)).max(earliest);
-        tokio::select! {
-            () = tokio::time::sleep_until(due_at) => {
-                let pause = if batcher.propose(Batch::tick()).await.is_ok() { TICK_PAUSE_MIN } else { TICK_RETRY };
-                earliest = Instant::now() + pause;
-            }
-            () = applied.deadline_closer.notified() => {}
+        let due_ms = next_tick_ms(applied.time_ms(), deadline);
+        let due_in = Duration::from_millis(due_ms.saturating_sub(applied.clock.now_ms()));
+        if due_in.is_zero() {
+            let is_applied = batcher.propose(Batch::tick()).await.is_ok();
+            sleep(if is_applied { TICK_PAUSE_MIN } else { TICK_RETRY }).await;
+        } else {
+            // Either way, a write may have moved the time of the tick.
+            let _ = timeout(due_in, applied.deadline_closer.notified()).await;
         }
     }
+}
+
+/// Returns the group time of the next tick, from that of the last entry and the earliest deadline.
+fn next_tick_ms(entry_ms: u64, deadline_ms: u64) -> u64 {
+    if deadline_ms <= entry_ms {
+        return entry_ms;
+    }
+    deadline_ms
+        .clamp(entry_ms + EXPIRY_INTERVAL.as_millis() as u64, entry_ms + TICK_INTERVAL.as_millis() as u64)
 }

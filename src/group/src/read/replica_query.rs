@@ -346,12 +346,13 @@ impl Reads {
     }
 
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
-    /// if there is none. A hash field that is due in group time, but not removed yet, counts like one.
+    /// if there is none. A key or a hash field whose deadline has passed, but has not taken effect, counts
+    /// like one.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
         let since_ms =
-            undecided_since(&map, query, now_ms).into_iter().chain(due_since(&map, query, 0)).min();
+            undecided_since(&map, query, now_ms).into_iter().chain(due_since(&map, query, now_ms)).min();
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
