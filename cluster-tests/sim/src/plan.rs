@@ -268,7 +268,7 @@ impl Plan {
             nodes,
             groups: random.random_range(1..=3),
             replication_factor: if random.random_bool(0.5) { 3 } else { nodes as usize },
-            timing_ms: one_of(random, &[[50, 250, 500], [50, 250, 500], [20, 100, 200], [30, 100, 400]]),
+            timing_ms: one_of(random, &[[100, 300, 500], [100, 300, 500], [20, 100, 200], [30, 100, 400]]),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),

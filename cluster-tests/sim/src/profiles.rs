@@ -189,7 +189,7 @@ impl Plan {
             nodes: 3,
             groups: 1,
             replication_factor: 3,
-            timing_ms: [50, 250, 500],
+            timing_ms: [100, 300, 500],
             sync_ns: (MS / 10, MS),
             snapshot_log: 64 << 20,
             clients: 8,
@@ -263,13 +263,13 @@ impl Plan {
             },
             Profile::Transfers => Self {
                 faults: vec![Fault::LateResponses],
-                timing_ms: [50, 250, 500],
+                timing_ms: [100, 300, 500],
                 fault_interval_ns: 500 * MS,
                 ..quick
             },
             Profile::LateTransfers => Self {
                 faults: vec![Fault::LateTransfer],
-                timing_ms: [50, 250, 500],
+                timing_ms: [100, 300, 500],
                 pinned_readers: 9,
                 fault_interval_ns: 500 * MS,
                 ..quick

@@ -182,7 +182,7 @@ pub const FAILOVER_RETRY_MAX: Duration = Duration::from_millis(100);
 /// Returns the timeout of the first campaign after a leader failure, after which voters poll again. It
 /// depends on the minimum election timeout, given in ms, and doubles with each further term.
 pub(crate) const fn first_campaign_timeout(election_min_ms: u64) -> Duration {
-    Duration::from_millis(election_min_ms.div_ceil(4))
+    Duration::from_millis(election_min_ms.div_ceil(5))
 }
 /// Maximum number of leaderless terms in which fast failover runs. After that only openraft's timers start
 /// elections; otherwise a cluster that is too slow for an election would start more and more of them.

@@ -15,7 +15,7 @@ use crate::propose::{Waiters, send_results};
 use crate::{Raft, metrics_of};
 
 /// The default heartbeat interval, after which a mutant discards the response.
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The map as it will be if everything this leadership proposed is committed.
 #[derive(Debug, Default)]

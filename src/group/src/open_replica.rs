@@ -232,6 +232,8 @@ pub fn settings(heartbeat: u64, election_min: u64, election_max: u64) -> openraf
     openraft::Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: heartbeat,
+        // A busy group sends none. A whole interval would also suppress every other one of an idle group.
+        heartbeat_min_interval: Some(heartbeat * 3 / 4),
         election_timeout_min: election_min,
         election_timeout_max: election_max,
         // A leader that openraft restores after a restart could serve old state, because the state machine is

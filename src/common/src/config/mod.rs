@@ -284,8 +284,8 @@ impl Default for Config {
             request_timeout: REQUEST_TIMEOUT_DEFAULT.as_millis() as u64,
             tracking_timeout: 1000,
             script_timeout: None,
-            heartbeat: 50,
-            election_min: 250,
+            heartbeat: 100,
+            election_min: 300,
             election_max: 500,
             sync_within: 100,
         }

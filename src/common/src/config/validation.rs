@@ -224,8 +224,10 @@ mod tests {
         assert!(problem(|c| c.sync_within = 1001).starts_with("--sync-within"));
         assert!(problem(|c| c.request_timeout = 60_001).starts_with("--request-timeout"));
         assert!(problem(|c| c.heartbeat = 0).starts_with("--heartbeat"));
-        assert!(problem(|c| c.heartbeat = 84).starts_with("--election-min (250ms) must be at least 3 times"));
-        assert!(problem(|c| c.election_max = 250).starts_with("--election-min (250ms) must be below"));
+        assert!(
+            problem(|c| c.heartbeat = 101).starts_with("--election-min (300ms) must be at least 3 times")
+        );
+        assert!(problem(|c| c.election_max = 300).starts_with("--election-min (300ms) must be below"));
     }
 
     #[test]

@@ -134,11 +134,12 @@ impl Leadership {
     }
 
     /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With
-    /// one heartbeat in flight, this happens regularly once the round trip exceeds half of the lease.
+    /// one heartbeat in flight, this happens regularly once two round trips and an interval exceed the lease.
     pub(crate) async fn await_lease(&self) {
         let lease = self.lease();
         let round_trip = self.transport.longest_round_trip();
-        if self.acknowledged().is_some_and(|(_, age)| (lease..2 * round_trip).contains(&age)) {
+        let age_max = 2 * (round_trip + Duration::from_millis(self.raft.config().heartbeat_interval));
+        if self.acknowledged().is_some_and(|(_, age)| (lease..age_max).contains(&age)) {
             let is_valid =
                 |metrics: &GroupMetrics| metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < lease);
             // If the wait fails, openraft refuses the proposal that follows.

@@ -344,14 +344,14 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "heartbeat",
         value: "TIME",
-        default: Some("50ms"),
-        help: "Heartbeat interval",
+        default: Some("100ms"),
+        help: "Heartbeat interval; a node is suspected after four missed ones",
         apply: |s, t| assign(&mut s.node.heartbeat, duration_ms(t)),
     },
     Setting {
         name: "election-min",
         value: "TIME",
-        default: Some("250ms"),
+        default: Some("300ms"),
         help: "Shortest election timeout",
         apply: |s, t| assign(&mut s.node.election_min, duration_ms(t)),
     },
